@@ -208,7 +208,8 @@ impl App {
 
     async fn over(&self, socket: &Path) -> Result<Client> {
         self.out.detail(format!("asking scpd on {}", socket.display()));
-        // Fail immediately, with a specific remedy, instead of after all the retries that a network deserves.
+        // Check the local socket first, to fail immediately with a specific remedy instead of retrying as for
+        // a network.
         Local::new(socket)?.knock().await?;
         Ok(Client::unix(socket)?)
     }
@@ -297,7 +298,7 @@ impl App {
         }
     }
 
-    /// Called after `leave`, when the context that `init` or `join` created here is useless.
+    /// Removes the context that `init` or `join` created on this server, which is useless after `leave`.
     pub fn forget_local_context(&self, city: &str) -> Result<()> {
         let mut store = self.store()?;
         let mine = store.contexts.contexts.get(city).is_some_and(|it| it.socket.is_some());

@@ -95,8 +95,7 @@ impl Daemon {
         held.lines().any(|line| is_lock_of(line, inode))
     }
 
-    /// The options say how `scpd` is to run. If it is already running, or systemd has started it, they are
-    /// refused unless it runs that way.
+    /// Checks that an `scpd` that is already running, or that systemd has started, runs with these options.
     pub fn is_followed_by(&self, running: &LocalStatus) -> Result<()> {
         let listens = running.api_address.parse::<SocketAddr>().map(|address| address.ip()).ok();
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());

@@ -106,7 +106,7 @@ async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App
     digest_in(&text, name).ok_or_else(|| missing(format!("the list has no SHA-256 or SHA-512 of {name}")))
 }
 
-/// Without the city's proxy, the client follows `https_proxy`.
+/// Builds the HTTP client. Without the city's proxy, it follows `https_proxy`.
 fn http_client(proxy: Option<OutboundProxy>) -> reqwest::Result<Client> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);

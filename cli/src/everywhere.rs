@@ -15,7 +15,7 @@ use crate::{
 };
 
 tokio::task_local! {
-    /// A command's buffered stdout, when it is one of several.
+    /// Buffered stdout of a command that runs for several cities concurrently.
     static SAID: RefCell<Vec<u8>>;
 }
 

@@ -18,7 +18,8 @@ pub fn shown(path: &Path) -> String {
     if is_stdin(path) { "standard input".into() } else { path.display().to_string() }
 }
 
-/// A path as a workflow's file. The name need not be UTF-8, so each of its bytes becomes one character.
+/// Encodes a path as a workflow's file reference. The path need not be UTF-8, so each of its bytes becomes
+/// one character.
 pub fn reference(path: &Path) -> String {
     path.as_os_str().as_encoded_bytes().iter().copied().map(char::from).collect()
 }
@@ -60,7 +61,8 @@ pub fn text(path: &Path, limit: usize) -> Result<String> {
 /// The certificates in a file, as PEM. Windows exports a CA as DER by default.
 pub fn certificates(path: &Path, limit: usize) -> Result<String> {
     let content = bytes(path, limit)?;
-    // Two nested sequences with long lengths. Keys, PFX and PKCS #7 start differently.
+    // A DER certificate starts with two nested sequences with long lengths. Keys, PFX and PKCS #7 start
+    // differently.
     if !matches!(content.as_slice(), [0x30, 0x82, _, _, 0x30, 0x81 | 0x82, ..]) {
         return decode(path, &content);
     }

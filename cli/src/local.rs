@@ -59,7 +59,8 @@ impl Local {
         self.send(self.http.post("http://localhost/local/begin-again").body(order.followed_by(backup))).await
     }
 
-    /// Has no deadline, because `scpd` ends a step that makes no progress.
+    /// Rebuilds a city from a backup. The request has no deadline, because `scpd` itself ends a step that
+    /// makes no progress.
     pub async fn rebuild(&self, body: reqwest::Body) -> Result<LocalRebuilt> {
         self.send(self.http.post("http://localhost/local/rebuild").body(body)).await
     }

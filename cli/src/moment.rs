@@ -45,7 +45,8 @@ fn to_time(at: &ZonedDateTime) -> Result<Time, String> {
 
 fn past_moment(text: &str, now: &ZonedDateTime) -> Result<Time, String> {
     let at = parse(text, now)?;
-    // Shortly after midnight, "23:50" does not mean today; nor does "Friday" mean the next one.
+    // Refuse a time without a date that lies in the future: shortly after midnight, "23:50" does not mean
+    // today, nor does "Friday" mean the next one.
     let moves_with = |step: SignedDuration| parse(text, &(now + step)).is_ok_and(|later| later != at);
     let is_undated =
         moves_with(SignedDuration::from_hours(7 * 24)) && !moves_with(SignedDuration::from_millis(1));

@@ -91,8 +91,8 @@ fn places(arg: &clap::Arg) -> usize {
     arg.get_num_args().map_or(1, |range| range.max_values())
 }
 
-/// The argument that is missing from a command that ends with its sentence. A user who pastes it would get an
-/// error.
+/// Returns the required argument that is missing from a command at the end of a sentence. A user who pastes
+/// that command would get an error.
 fn lacking(text: &str) -> Option<String> {
     let mut typed = vec!["scpctl"];
     for word in text.split_whitespace() {
@@ -134,8 +134,8 @@ fn commands_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Whether the texts of a source file reach users. Those of tests and developer tools do not. The state's
-/// texts are stored in every city, and stay.
+/// Whether the texts of a source file are checked as messages for users. Those of tests and developer tools
+/// are not. Neither are the state's, which are stored in every city and cannot change.
 fn is_told(path: &Path) -> bool {
     const OTHERS: [&str; 7] = ["tests", "xtask", "acceptance", "chaos", "servers", "sim", "state"];
     !path.iter().any(|part| OTHERS.iter().any(|other| part == *other))

@@ -5,7 +5,7 @@ use scp_client::v1::{InvalidField, Problem};
 
 use crate::{args::Cli, error::CliError, output, problem};
 
-/// Field suffixes that state a unit or form, which an option's value states itself.
+/// Suffixes of API fields that give a unit or encoding. Options omit them, because the value has the unit.
 const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
 
 /// Fields whose option has another name, by the command that is run.
@@ -73,7 +73,7 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
     // The lines for the fields follow the one for the reason.
     let lines = error.why.iter_mut().skip(problem.reason.iter().count());
     lines.zip(&renamed.invalid).for_each(|(line, it)| *line = problem::field_line(it));
-    // Unless the server or the command had more to say than the list of fields.
+    // Replace the summary too, unless it says more than the list of fields.
     if error.what == Problem::invalid(problem.invalid).detail {
         error.what = renamed.detail;
     }

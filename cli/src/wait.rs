@@ -202,8 +202,8 @@ pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant)
     .await
 }
 
-/// Whether a node started within `time`. Its data from before it went down is older than that, however short
-/// its uptime was.
+/// Whether a node started within the last `time`. Gossip data from before it went down does not pass, however
+/// short its uptime was, because that data is older.
 fn began_within(live: &v1::NodeLive, time: Duration) -> bool {
     let began =
         live.uptime_s.map(|uptime| Duration::from_secs(uptime) + Duration::from_millis(live.heard_ms_ago));

@@ -11,12 +11,14 @@ use std::{
 /// Mask of the access mode in an open file's flags. 0 means read-only.
 const ACCESS_MODE: u32 = 0o3;
 
-/// How long a file has to be unchanged to count as finished. The longer it took to write, the longer its writer's pauses can be.
+/// Minimum time for which a file must be unchanged to count as finished. A file that took longer to write
+/// gets more, because its writer's pauses can be longer.
 const QUIET_MIN: Duration = Duration::from_secs(3);
 const QUIET_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Watches a file that was written a moment ago; returns immediately for any other.
+/// Returns whether a recently written file is still changing, by watching it briefly. Returns immediately for
+/// an older file.
 pub async fn changes(file: &Path, before: &Metadata) -> io::Result<bool> {
     let modified = before.modified()?;
     let writing_time = before.created().ok().and_then(|created| modified.duration_since(created).ok());
@@ -24,7 +26,7 @@ pub async fn changes(file: &Path, before: &Metadata) -> io::Result<bool> {
     let deadline = tokio::time::Instant::now() + quiet.saturating_sub(modified.elapsed().unwrap_or_default());
     while tokio::time::Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // Opening makes NFS fetch the attributes again.
+        // Reopen the file, because that makes NFS fetch its attributes again.
         let now = fs::File::open(file)?.metadata()?;
         if now.len() != before.len() || now.modified()? != modified {
             return Ok(true);

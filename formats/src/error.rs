@@ -4,7 +4,7 @@ use std::{fmt::Display, io, path::Path};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// The message is complete, and can be shown to a user as it is.
+/// An error whose message is complete, and can be shown to a user as it is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
@@ -54,7 +54,7 @@ impl Error {
     }
 
     pub(crate) fn damaged(place: impl Display, cause: impl Display) -> Self {
-        // Libraries quote the damaged bytes.
+        // Sanitise and shorten the cause, because libraries quote the damaged bytes.
         let cause: String = cause.to_string().chars().filter(|c| !c.is_control()).take(120).collect();
         Self::package(format!(
             "the archive is truncated or damaged {place} ({cause}). Copy or create it again"

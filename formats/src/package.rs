@@ -13,22 +13,22 @@ use crate::{
     write,
 };
 
-/// May hold secrets, and are therefore never written.
+/// Configuration files, which may hold secrets, and are therefore left out of the written package.
 pub(crate) const CONFIG_FILES: [&str; 3] = ["scp.toml", "manifest.yml", "manifest.yaml"];
 pub(crate) const PROCFILE: &str = "Procfile";
 pub(crate) const VENV_MARKER: &str = "pyvenv.cfg";
-/// Directories that mean something by their name, even if they are alone.
+/// Directories that are never stripped as a top folder, because their names have a meaning.
 const NO_TOP_FOLDERS: [&str; 3] = ["public", "WEB-INF", "META-INF"];
-/// Detection reads no more of a file.
+/// Maximum number of bytes that detection reads of a file.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// A WAR in a ZIP in a ZIP, as downloads of build artifacts are.
+/// Maximum nesting of archives. It allows a WAR in a ZIP in a ZIP, as in downloads of build artifacts.
 const NESTING_MAX: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Of all files, unpacked.
+    /// Maximum total size of all files, unpacked.
     pub bytes: u64,
-    /// Files, directories and links.
+    /// Maximum number of files, directories and links.
     pub entries: usize,
 }
 
@@ -64,10 +64,10 @@ impl Limits {
     }
 }
 
-/// What a package is written as.
+/// The form in which a package is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Its files.
+    /// The package's individual files.
     Files,
     /// The single file `app.war`.
     War,
@@ -82,25 +82,26 @@ pub enum Kind {
 pub enum BadLinks {
     #[default]
     Refuse,
-    /// For the advisor, which is often given a plain copy of a server's directory.
+    /// Omits such links. Used by the advisor, which is often given a plain copy of a server's directory.
     Omit,
 }
 
 /// A local file that is laid over the package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlay {
-    /// In the package, or inside its WAR or JAR.
+    /// The path in the package, or inside its WAR or JAR.
     pub path: String,
     pub source: PathBuf,
 }
 
-/// As [`Files`], a WAR or JAR shows what is inside it.
+/// A package. Viewed as [`Files`], a WAR or JAR shows its contents.
 #[derive(Debug, Clone)]
 pub struct Package {
     tree: Tree,
     kind: Kind,
     workspace: Workspace,
-    /// The ZIP that the tree is identical to. A WAR or JAR is then written unchanged, signatures included.
+    /// The original ZIP, as long as the tree is unmodified. A WAR or JAR is then written unchanged,
+    /// signatures included.
     original: Option<FileEntry>,
     config: BTreeMap<&'static str, FileEntry>,
     top_folder: String,
@@ -179,7 +180,8 @@ impl Package {
         &self.top_folder
     }
 
-    /// What was left out, other than litter and configuration, and names that may be garbled.
+    /// Warnings about omitted files, other than litter and configuration, and about names that may be
+    /// garbled.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -192,7 +194,7 @@ impl Package {
         self.tree.files().count()
     }
 
-    /// Of all files, unpacked.
+    /// Total unpacked size of all files.
     pub fn size_bytes(&self) -> u64 {
         self.tree.files().map(|(_, file)| file.content.size).sum()
     }
@@ -209,7 +211,7 @@ impl Package {
             Some(file) => file,
             None => write::zip(&tree, &self.workspace)?,
         };
-        // The time of a download says nothing about the application.
+        // Use a fixed modification time, because the file's own is only that of its download.
         let file = FileEntry { mtime_s: write::FIXED_MTIME_S, is_executable: false, ..file };
         write::tar_zst(
             &Tree { entries: [(name.to_owned(), Entry::File(file))].into() },
@@ -317,7 +319,7 @@ impl Package {
         Ok(copies)
     }
 
-    /// Makes a directory or an archive inside the package the package. Returns whether there is one at the path.
+    /// Replaces the package with a directory or archive inside it. Returns whether there is one at that path.
     pub(crate) fn narrow(&mut self, name: &str) -> Result<bool> {
         let unpacked = if let Some(file) = self.tree.file(name) {
             read::archive(file, &self.workspace)?
@@ -373,7 +375,7 @@ impl Package {
             let unpacked = read::archive(&file, &self.workspace).map_err(within)?;
             return self.adopt(unpacked, &name, depth + 1).map_err(within);
         }
-        // A WAR of pages only needs no WEB-INF.
+        // A WAR that has only pages may lack `WEB-INF`. Add it, so that the package is detected as a WAR.
         if is_war && detect::kind(self) != Kind::War {
             self.tree.insert("WEB-INF".to_owned(), Entry::Directory)?;
         }
@@ -381,7 +383,8 @@ impl Package {
         Ok(())
     }
 
-    /// If a configuration file is a link, its target holds the secrets.
+    /// Removes the configuration files. If one is a link, its target is removed too, because that holds the
+    /// secrets.
     fn drop_config_files(&mut self) {
         for name in CONFIG_FILES {
             if self.tree.file(name).is_some()
@@ -393,7 +396,8 @@ impl Package {
         }
     }
 
-    /// They hold absolute paths of the developer's computer, and the build creates a new one.
+    /// Removes Python virtual environments. They hold absolute paths of the developer's computer, and the
+    /// build creates a new one.
     fn drop_virtual_environments(&mut self) {
         let markers = self.tree.files().filter(|(name, _)| path::file_name(name) == VENV_MARKER);
         let directories: Vec<String> = markers.map(|(name, _)| path::parent(name).to_owned()).collect();
@@ -409,7 +413,7 @@ impl Package {
         for ((name, entry), next) in self.tree.entries.iter().zip(self.tree.entries.keys().skip(1)) {
             let is_folder =
                 matches!(entry, Entry::Directory) && !NO_TOP_FOLDERS.contains(&path::file_name(name));
-            // The paths are sorted, so all between these two are below it as well.
+            // The paths are sorted, so if these two are in the folder, all paths between them are too.
             if !is_folder || !last.into_iter().chain([next]).all(|other| path::is_within(other, name)) {
                 break;
             }
@@ -441,7 +445,8 @@ impl Package {
             .filter(|other| *other != name && *other != PROCFILE)
             .collect();
         let is_wrapped = match &*path::extension(&name) {
-            // A start script in bin/ is part of an application.
+            // With a start script in `bin/`, the package is a whole application, not just a wrapper around
+            // its archive.
             "war" | "jar" => left_out.iter().all(|other| !other.starts_with("bin/")),
             "zip" | "tar" | "tgz" | "gz" | "zst" => left_out.is_empty(),
             _ => false,

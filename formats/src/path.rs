@@ -2,14 +2,15 @@
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf};
 
-/// Leaves space below Linux's 4,096 for the directory in which a server unpacks the package.
+/// Maximum path length. It leaves space below Linux's 4,096 for the directory in which a server unpacks the
+/// package.
 pub const PATH_BYTES_MAX: usize = 1024;
-/// The limit of Linux's file systems.
+/// Maximum length of a path component, which is the limit of Linux's file systems.
 const COMPONENT_BYTES_MAX: usize = 255;
 /// A byte that is not UTF-8 is held as this private-use character plus its value.
 const RAW_BYTE_BASE: u32 = 0x10_ff00;
 
-/// Why a text is not a path inside a package.
+/// Why a text is not a valid path inside a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     #[error("is an absolute path, which leaves the package")]
@@ -59,7 +60,7 @@ pub(crate) fn file_name(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
-/// In lower case; empty if there is none.
+/// The file extension in lower case; empty if there is none.
 pub(crate) fn extension(path: &str) -> String {
     file_name(path).rsplit_once('.').map_or(String::new(), |(_, extension)| extension.to_ascii_lowercase())
 }

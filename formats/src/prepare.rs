@@ -27,11 +27,11 @@ const MANIFESTS: [&str; 2] = ["manifest.yml", "manifest.yaml"];
 
 #[derive(Debug, Clone, Default)]
 pub struct Request {
-    /// The package. None: the manifest's `path`, or the working directory.
+    /// Path of the package. Defaults to the manifest's `path`, or the working directory.
     pub path: Option<PathBuf>,
     /// An `scp.toml` to use instead of the one beside or in the package.
     pub config: Option<PathBuf>,
-    /// The same for `manifest.yml`.
+    /// A `manifest.yml` to use instead of the one beside or in the package.
     pub manifest: Option<PathBuf>,
     /// Values of the manifest's `((name))` or a Compose file's `${name}`. They win over `vars_files`, of which the last wins.
     pub vars: BTreeMap<String, String>,
@@ -54,25 +54,28 @@ impl Request {
 #[derive(Debug, Clone)]
 pub struct Upload {
     pub file: Arc<File>,
-    /// As its sender calls it. It is never used as a path.
+    /// The sender's name for the upload. It is never used as a path.
     pub name: String,
 }
 
-/// A package with its stated settings. Detection is a second step, because the stated name leads to the existing
-/// application, whose runtime and command may settle what the package leaves open.
+/// A package with its stated settings, before detection. Detection is a separate step, because the stated
+/// name identifies the existing application, whose runtime and command may resolve what the package leaves
+/// open.
 #[derive(Debug, Clone)]
 pub struct Prepared {
-    /// With the overlays laid over it.
+    /// The package with the overlays applied.
     pub package: Package,
-    /// Flags over `scp.toml` over `manifest.yml` over `Procfile`.
+    /// The stated settings. Flags override `scp.toml`, which overrides `manifest.yml`, which overrides
+    /// `Procfile`.
     pub stated: Settings,
-    /// From the name of the package's file or directory, for when none is stated.
+    /// The name to use if none is stated, derived from the package's file or directory.
     pub default_name: Option<Name>,
     /// The configuration files that were used.
     pub sources: Vec<String>,
-    /// About the package and those files. Detection has its own.
+    /// Warnings about the package and its configuration files. Detection has its own.
     pub warnings: Vec<String>,
-    /// For the city's record: the file that states each setting; empty for a flag. A `Procfile` counts as detection.
+    /// The file that states each setting, for the city's record; empty for a flag. A `Procfile` counts as
+    /// detection.
     pub(crate) origins: BTreeMap<String, String>,
     /// The files that were read, as `origins` calls them.
     pub(crate) origin_files: Vec<String>,
@@ -157,7 +160,8 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     flags.compose.reset |= request.reset.iter().any(|it| it == "compose");
     let real = |path: &Path| path.canonicalize().map_err(|error| Error::unreadable(path, &error));
     if start.is_file() && is_yaml(&start.to_string_lossy()) {
-        // Only the mounted parts of its folder are read, once they are known.
+        // Start with an empty package. Only the mounted parts of the Compose file's folder are read later,
+        // once they are known.
         flags.compose.file = start.file_name().map(|it| it.to_string_lossy().into_owned());
         let empty = Package::empty(Workspace::default(), request.bad_links);
         let prepared = configure(request, flags, Some(&start), Some(empty))?;
@@ -171,7 +175,8 @@ pub fn prepare(request: &Request) -> Result<Prepared> {
     Ok(Prepared { default_name: default_name(&start), folder, ..prepared })
 }
 
-/// The same for an upload. It reads no file of this computer, whatever the archive's configuration names.
+/// Opens an uploaded package and reads its configuration. It reads no file of this computer, whatever the
+/// archive's configuration names.
 pub fn prepare_upload(upload: &Upload, flags: Settings, workspace: Workspace) -> Result<Prepared> {
     let (mut flags, archive) = (flags.validated()?, Package::open_upload(upload, workspace)?);
     if is_yaml(&upload.name) {
@@ -274,7 +279,7 @@ fn open_package(
     archive.map_or_else(|| request.open(&location), Ok)
 }
 
-/// The sources have the highest first.
+/// Maps each setting to the file that stated it. `sources` are ordered highest first.
 fn origins(sources: [(&Settings, Option<&String>); 3]) -> BTreeMap<String, String> {
     let mut origins = BTreeMap::new();
     for (settings, file) in sources {
@@ -290,7 +295,7 @@ fn origins(sources: [(&Settings, Option<&String>); 3]) -> BTreeMap<String, Strin
 struct Source {
     name: String,
     text: String,
-    /// None: it came with the package's files.
+    /// `None` if the file came with the package's files.
     local: Option<PathBuf>,
 }
 
@@ -324,19 +329,20 @@ impl Source {
         Ok(Some(Self { name: name.to_owned(), text: config::decode(name, &bytes)?, local: None }))
     }
 
-    /// Its name in the city's record, which does not depend on the working directory.
+    /// The file's name in the city's record, which does not depend on the working directory.
     fn origin(&self, flag: Option<&str>) -> String {
         format!("{}{}", flag.unwrap_or_default(), path::file_name(&self.name))
     }
 
-    /// A file beside an archive may be another application's, so it does not replace the archive's own silently.
+    /// Warns if a file next to an archive hides the archive's own, because it may be another application's.
     fn shadow_warning(&self, start: &Path, package: &Package) -> Option<String> {
         let name = self.local.as_ref()?.file_name()?.to_str()?;
         (!start.is_dir() && package.config_file(name).is_some())
             .then(|| format!("{} is used instead of the {name} in the archive", self.name))
     }
 
-    /// A local `scp.toml` names files near it. One in an archive names files of that archive.
+    /// Resolves the overlays' sources. A local `scp.toml` names files near it, and one in an archive names
+    /// files of that archive.
     fn locate_overlays(&self, settings: &mut Settings, package: &mut Package) -> Result<()> {
         for (path, source) in std::mem::take(&mut settings.overlays) {
             match &self.local {
@@ -412,7 +418,8 @@ fn default_name(start: &Path) -> Option<Name> {
     name_of(&start.canonicalize().ok()?.file_name()?.to_string_lossy(), |_| false)
 }
 
-/// `Market_2.1.tar.gz` gives `market`: the next version is then a release of the same application.
+/// Derives an application's name from an archive's. `Market_2.1.tar.gz` gives `market`, so the next version
+/// is a release of the same application.
 pub(crate) fn archive_name(file: &str) -> Option<Name> {
     name_of(file.split('.').next()?, |word| {
         word.trim_start_matches('v').bytes().all(|byte| byte.is_ascii_digit())

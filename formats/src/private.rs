@@ -12,7 +12,7 @@ use crate::{
 };
 
 pub(crate) const HEAD_BYTES: u64 = 2048;
-/// What the dump programs write in their first lines.
+/// Markers that dump programs write in their first lines.
 const DUMP_MARKS: [&str; 6] = [
     "-- MySQL dump",
     "-- MariaDB dump",
@@ -23,18 +23,19 @@ const DUMP_MARKS: [&str; 6] = [
 ];
 const DUMP_ENDINGS: [&str; 4] = [".sql", ".sql.gz", ".dump", ".pgdump"];
 const DUMPS_MAX: usize = 20;
-/// Scripts and pages may quote a key or a dump, and media are too many to open.
+/// Extensions of files whose content is not inspected. Scripts and pages may quote a key or a dump, and media
+/// files are too many to open.
 const PUBLIC_EXTENSIONS: &str =
     "php phtml jsp html htm js mjs css svg png jpg jpeg gif webp ico woff woff2 ttf pdf";
-/// Files of tools, which are denied without a word.
+/// Files of development tools, which are blocked from being served without a finding.
 const UNREMARKABLE: &str =
     ".htaccess .gitignore .gitkeep .keep .gitattributes .editorconfig web.config Staticfile Dockerfile";
-/// Bounds the memory for a stored package.
+/// Maximum number of exposed files listed, which bounds the memory for a stored package.
 const EXPOSED_MAX: usize = 1000;
 const TEMPLATE_ENDINGS: [&str; 4] = ["example", "sample", "dist", "template"];
-/// In a shared directory they protect the uploads, and are not uploads themselves.
+/// In a shared directory, these files protect the uploads, and are not uploads themselves.
 const GUARD_FILES: [&str; 4] = [".htaccess", "index.html", "index.php", "web.config"];
-/// Libraries bring test keys and data files that belong to their code.
+/// Directories of libraries, whose test keys and data files belong to their code.
 const LIBRARIES: [&str; 3] = ["vendor", "node_modules", "site-packages"];
 
 /// What is known of a release, and what its publisher decides.
@@ -71,7 +72,8 @@ impl Privacy {
             () if is_in_library(name) => return Ok(None),
             () if is_env && !TEMPLATE_ENDINGS.contains(&&*path::extension(own)) => "environment variables",
             () if Private::by_name(own) == Some(Private::Logins) => Private::Logins.description(),
-            // The code may need other files of the list, such as its schema or its settings.
+            // Omit only compressed SQL by name. The code may need other private-looking files, such as its
+            // schema or its settings.
             () if own.contains(".sql.")
                 && ["gz", "xz", "zst", "bz2", "zip"].contains(&&*path::extension(own)) =>
             {
@@ -152,7 +154,8 @@ pub(crate) fn when_served(
     by_content(&head).or_else(|| has_rows(&head).then_some(Private::Dump)).map(|kind| (kind, false))
 }
 
-/// SQL with rows, and without a dump program's header. Code may need such a file, so it is published, but not served.
+/// Whether a file is SQL with rows but without a dump program's header. Code may need such a file, so it
+/// stays in a published package, but is not served.
 fn has_rows(head: &[u8]) -> bool {
     let head = String::from_utf8_lossy(head).to_ascii_uppercase();
     let begins = |start: &&str| head.lines().any(|line| line.starts_with(start));
@@ -163,9 +166,10 @@ pub(crate) fn is_worth_naming(file: &str) -> bool {
     !is_in_library(file) && !UNREMARKABLE.split(' ').any(|it| it == path::file_name(file))
 }
 
-/// The private files that a program without serving rules serves of a stored package, the most sensitive first.
+/// Lists the private files of a stored package that a program without serving rules exposes, the most
+/// sensitive first.
 pub fn exposed_in_archive(archive: impl Read, program: &Program) -> Result<Vec<String>> {
-    // Apache has always denied these.
+    // Apache has always denied these, so they were never exposed.
     let is_denied = |part: &str| {
         [".ht", ".scp", ".env."].iter().any(|start| part.starts_with(start))
             || [".env", ".user.ini", ".git", ".svn"].contains(&part)
@@ -174,13 +178,13 @@ pub fn exposed_in_archive(archive: impl Read, program: &Program) -> Result<Vec<S
     read::visit_stored(archive, |file, content| {
         let head = || {
             let mut head = Vec::new();
-            // The archive's reader reports an error again at the next entry.
+            // Ignore a read error: the archive's reader reports it again at the next entry.
             content.take(HEAD_BYTES).read_to_end(&mut head).map(|_| head).unwrap_or_default()
         };
         if is_worth_naming(file)
             && !file.split('/').any(is_denied)
             && let Some((kind, _)) = when_served(&directories, file, head)
-            // The front server has always skipped dot files.
+            // The front server has always skipped dot files, so they were never exposed.
             && (program.command.is_none() || !file.split('/').any(|part| part.starts_with('.')))
         {
             found.insert((kind, file.to_owned()));

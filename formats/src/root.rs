@@ -12,7 +12,7 @@ use scp_model::root::{DPKG_STATUS, Recipe};
 /// Waits for a program, and kills it if it hangs.
 type Wait = fn(Child) -> io::Result<ExitStatus>;
 
-/// The roots of release 0.3. [`scp_model::root::RECIPES`] has all.
+/// The root file systems of release 0.3. [`scp_model::root::RECIPES`] has the full list.
 pub const ROOTS: [&str; 1] = ["php7.4"];
 
 /// Calls [`build_root`] for the recipe with this name, without further packages or a time limit.
@@ -67,7 +67,8 @@ fn run_mmdebstrap(
     )))
 }
 
-/// Fails if a tar.zst lacks the engine of a recipe. An image passes: the nodes check it when they have applied its layers.
+/// Fails if a tar.zst lacks the recipe's database engine. An OCI image always passes: the nodes check it
+/// after applying its layers.
 pub fn check_root(recipe: &Recipe, compressed: impl io::Read) -> io::Result<()> {
     let Some(program) = recipe.engine_program() else { return Ok(()) };
     let mut archive = tar::Archive::new(zstd::Decoder::new(compressed)?);

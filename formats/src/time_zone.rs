@@ -27,11 +27,11 @@ pub fn of_jobs<'a>(jobs: impl Iterator<Item = &'a CronJob>, now: Timestamp) -> B
     names.into_iter().filter_map(|name| Some((name.to_owned(), offsets(name, now)?))).collect()
 }
 
-/// The system's database has priority, because it gets updates between releases.
+/// Returns a zone's offsets. The system's database has priority, because it gets updates between releases.
 fn offsets(name: &str, now: Timestamp) -> Option<Offsets> {
     let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok()?;
     let at = |second: i64| jiff::Timestamp::from_second(second).ok();
-    // `preceding` excludes a change at its argument.
+    // `preceding` excludes a change exactly at its argument, so pass the next second.
     let now_s = i64::try_from(now.0 / 1000).ok()?;
     let changed_s = zone.preceding(at(now_s + 1)?).next().map_or(0, |it| it.timestamp().as_second().max(0));
     Some(Offsets {

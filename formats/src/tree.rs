@@ -11,7 +11,7 @@ use std::{
 
 use crate::{Error, Result, path};
 
-/// As many as Linux follows in one path.
+/// The number of links that Linux follows in one path.
 const LINK_HOPS_MAX: usize = 40;
 pub(crate) const LINK_REMEDY: &str = "Replace links with the files that they point to: copy the directory with \
     `cp -rL`, or create the archive with `tar -h`";
@@ -51,7 +51,7 @@ impl Content {
         Ok(ContentReader { file, start, size: self.size, position: 0 })
     }
 
-    /// The first `limit` bytes.
+    /// Reads the first `limit` bytes.
     pub fn head(&self, limit: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.size.min(limit) as usize];
         self.open()?.read_exact(&mut bytes)?;
@@ -179,7 +179,7 @@ impl Tree {
             .is_ok_and(|name| name.is_empty() || matches!(self.entries.get(&name), Some(Entry::Directory)))
     }
 
-    /// What is below a directory, as a tree of its own.
+    /// The contents of a directory, as a separate tree.
     pub fn subtree(self, directory: &str) -> Self {
         let prefix = format!("{directory}/");
         let below = |(name, entry): (String, Entry)| Some((name.strip_prefix(&prefix)?.to_owned(), entry));
@@ -188,7 +188,7 @@ impl Tree {
 
     /// Removes an entry and what is below it.
     pub fn remove(&mut self, name: &str) {
-        // '0' follows '/'.
+        // `0` is the character after `/`, so this range covers everything below the directory.
         let below = self.entries.range(format!("{name}/")..format!("{name}0"));
         for name in below.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.entries.remove(&name);
@@ -196,7 +196,8 @@ impl Tree {
         self.entries.remove(name);
     }
 
-    /// Follows links as the kernel would. The result need not exist. The error completes "the link ...".
+    /// Follows links as the kernel would. The result need not exist. The error text completes the sentence
+    /// "the link ...".
     pub fn resolve(&self, name: &str) -> std::result::Result<String, &'static str> {
         let mut pending: Vec<&str> = name.rsplit('/').collect();
         let mut current = String::new();

@@ -14,9 +14,10 @@ use crate::{Error, Limits, Result};
 #[derive(Debug, Clone, Default)]
 pub struct Workspace {
     pub limits: Limits,
-    /// For temporary files, which have no names. None: the system's directory for them.
+    /// The directory for temporary files, which have no names; `None` for the system's default.
     pub directory: Option<PathBuf>,
-    /// Another thread sets it to end the work early. Any result is then incomplete, and must be discarded.
+    /// Flag that another thread sets to end the work early. Any result is then incomplete, and must be
+    /// discarded.
     pub stop: Arc<AtomicBool>,
 }
 

@@ -13,12 +13,13 @@ use crate::{
     tree::{Content, Entry, FileEntry, LINK_REMEDY, Location, Tree},
 };
 
-/// Of directories and links, which many archives give no time. 1980-01-01 is the earliest that a ZIP can hold.
+/// The modification time of directories and links, for which many archives give none. 1980-01-01 is the
+/// earliest that a ZIP can hold.
 pub(crate) const FIXED_MTIME_S: u64 = 315_532_800;
-/// Packages cross a local network, so speed matters more than size.
+/// A low compression level, because packages cross a local network, where speed matters more than size.
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 128 << 10;
-/// Java's streaming reader expects the manifest first.
+/// Entries that are written first, because Java's streaming reader expects the manifest at the start.
 const JAR_FIRST: [&str; 2] = ["META-INF", "META-INF/MANIFEST.MF"];
 
 pub(crate) fn tar_zst(tree: &Tree, workspace: &Workspace, writer: impl Write) -> Result<()> {
@@ -60,7 +61,8 @@ fn append(archive: &mut tar::Builder<impl Write>, name: &str, entry: &Entry) -> 
     }
 }
 
-/// A WAR or JAR in a temporary file. Entries are stored: zstd compresses the result, and nested JARs require it.
+/// Writes a WAR or JAR to a temporary file. Entries are uncompressed, because zstd compresses the result and
+/// nested JARs require it.
 pub(crate) fn zip(tree: &Tree, workspace: &Workspace) -> Result<FileEntry> {
     let file = workspace.temporary_file()?;
     let mut archive = ZipWriter::new(BufWriter::with_capacity(BUFFER_BYTES, &file));

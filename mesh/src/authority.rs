@@ -33,23 +33,23 @@ use time::OffsetDateTime;
 
 use crate::certificate;
 
-/// How long a node's certificate is good. Renewed at half of it, so a node may be off for half a week
-/// and notice nothing.
+/// Validity of a node's certificate. It is renewed halfway through, so a node can be off for half a week
+/// without its certificate expiring.
 pub const NODE_VALIDITY_MS: u64 = 7 * 24 * 3600 * 1000;
-/// How long the authority's certificate is good: longer than the servers.
+/// Validity of the CA's certificate, which outlasts the servers.
 pub const AUTHORITY_VALIDITY_MS: u64 = 20 * 365 * 24 * 3600 * 1000;
-/// 2026-01-01. A new authority is good from then on, and for its whole validity, whatever the clock of its first server says: clocks
-/// are set right later, and an authority stays.
+/// 2026-01-01. A new CA is valid from this date, and for its entire validity period, whatever the first
+/// server's clock shows. A wrong clock is corrected later, but a CA with wrong dates would remain.
 const AUTHORITY_START: Timestamp = Timestamp(1_767_225_600_000);
-/// Certificates are good from a little before they were made, for peers whose clock is behind.
+/// Certificates are valid from a little before they were issued, for peers whose clock is behind.
 pub const BACKDATE_MS: u64 = 5 * 60 * 1000;
 
-/// Why the authority cannot be used.
+/// Why the CA cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorityError {
     #[error("the system gives no randomness")]
     NoRandomness,
-    /// Another city's key, or damaged bytes; which one cannot be told.
+    /// The key belongs to another city, or the bytes are damaged; the two cannot be distinguished.
     #[error("the authority's sealed key does not open with this city key")]
     Sealed,
     #[error("the authority's key and certificate do not belong together")]
@@ -58,7 +58,7 @@ pub enum AuthorityError {
     Issue { why: String },
 }
 
-/// Opens the sealed key of a city's authority. Held by voters.
+/// The key that decrypts the CA's private key. The voters hold it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CityKey([u8; 32]);
 
@@ -84,17 +84,17 @@ impl CityKey {
     }
 }
 
-/// What a certificate is to say.
+/// The contents of a certificate to issue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
     pub public_key: PublicKey,
     pub name: Name,
-    /// Where HTTPS clients will find it; loopback is always added.
+    /// Addresses at which HTTPS clients reach the node; loopback is always added.
     pub addresses: Vec<IpAddr>,
 }
 
 impl Subject {
-    /// What a node's profile says.
+    /// Builds the subject from a node's profile.
     pub fn of(public_key: PublicKey, profile: &NodeProfile) -> Self {
         let addresses = vec![profile.mesh_address.ip(), profile.api_address.ip()];
         Self { public_key, name: profile.name.clone(), addresses }
@@ -105,20 +105,20 @@ impl Subject {
     }
 }
 
-/// How clients find something that nodes serve for a tenant, such as a database.
+/// The names by which clients find a service that nodes provide for a tenant, such as a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     pub names: Vec<String>,
     pub addresses: Vec<IpAddr>,
 }
 
-/// The authority, its key opened.
+/// The CA, with its key unsealed.
 pub struct Authority {
     city: CityId,
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
     certificate_pem: String,
-    /// They follow each certificate that it issues. See `succession.rs`.
+    /// Cross-certificates, appended to each certificate that the CA issues. See `succession.rs`.
     cross_certificates: String,
 }
 
@@ -129,7 +129,7 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// A new city's authority.
+    /// Creates a new city's CA.
     pub fn create(city: CityId, name: &Name, now: Timestamp) -> Result<Self, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
         let mut names = DistinguishedName::new();
@@ -139,7 +139,7 @@ impl Authority {
         Self::with_key(city, names, key, from, validity_ms)
     }
 
-    /// An authority that vouches for itself from a moment on.
+    /// Creates a self-signed CA that is valid from a given time.
     pub(crate) fn with_key(
         city: CityId,
         names: DistinguishedName,
@@ -152,7 +152,7 @@ impl Authority {
         Self::assemble(city, certificate.der().clone(), certificate.pem(), key)
     }
 
-    /// Opens what [`Authority::seal`] closed.
+    /// Restores a CA from the private key that [`Authority::seal`] encrypted.
     pub fn unseal(
         city: CityId,
         certificate_pem: &str,
@@ -179,7 +179,7 @@ impl Authority {
         Ok(Self { city, issuer, certificate, certificate_pem, cross_certificates: String::new() })
     }
 
-    /// The same CA, whose certificates are also accepted by whoever trusts its predecessors.
+    /// The same CA, whose certificates are also accepted by clients that trust its predecessors.
     #[must_use]
     pub fn with_cross_certificates(self, cross_certificates: String) -> Self {
         Self { cross_certificates, ..self }
@@ -189,7 +189,7 @@ impl Authority {
         &self.issuer
     }
 
-    /// The private key, for the state: of no use without the city key.
+    /// Encrypts the CA's private key with the city key, so that it can be stored in the state.
     pub fn seal(&self, key: &CityKey) -> Result<Vec<u8>, AuthorityError> {
         let mut nonce = [0; aead::NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(|_| AuthorityError::NoRandomness)?;
@@ -212,7 +212,7 @@ impl Authority {
         &self.certificate_pem
     }
 
-    /// Whether browsers accept what it signs.
+    /// Whether browsers accept the certificates that this CA signs.
     pub(crate) fn suits_browsers(&self) -> bool {
         self.issuer.key().algorithm() == &PKCS_ECDSA_P256_SHA256
     }
@@ -221,13 +221,13 @@ impl Authority {
         &self.certificate
     }
 
-    /// What join tokens carry.
+    /// The CA's fingerprint, which join tokens carry.
     pub fn fingerprint(&self) -> Digest {
         certificate::fingerprint(&self.certificate)
     }
 
-    /// A node's certificate (PEM), good for [`NODE_VALIDITY_MS`] from now. It serves the mesh both ways
-    /// and HTTPS.
+    /// Issues a node's certificate (PEM), valid for [`NODE_VALIDITY_MS`] from now. It serves both directions
+    /// of the mesh, and HTTPS.
     pub fn issue(&self, subject: &Subject, now: Timestamp) -> Result<String, AuthorityError> {
         self.certify(&RawKey(subject.public_key), subject, now)
     }
@@ -279,7 +279,7 @@ impl Authority {
     }
 }
 
-/// From when, and for how many milliseconds, a CA is valid that is created now.
+/// The start of validity, and the lifetime in milliseconds, of a CA that is created now.
 pub(crate) fn lifetime(now: Timestamp) -> (Timestamp, u64) {
     (now.min(AUTHORITY_START), AUTHORITY_VALIDITY_MS.saturating_add(now.0.abs_diff(AUTHORITY_START.0)))
 }
@@ -292,7 +292,7 @@ pub(crate) fn authority_params(
 ) -> Result<CertificateParams, AuthorityError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = names;
-    // Room for the cross-certificates of its successors.
+    // The path length limit must allow for the cross-certificates of this CA's successors.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(City::CROSS_CERTIFICATES_MAX as u8));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.serial_number = Some(serial(key.der_bytes(), from));
@@ -300,7 +300,8 @@ pub(crate) fn authority_params(
     Ok(params)
 }
 
-/// A signature on P-256 has 70 to 72 bytes, seldom fewer; it is drawn again until it has 71.
+/// Signs repeatedly until the signature has 71 bytes, so that the certificate's length is constant. A P-256
+/// signature has 70 to 72 bytes, seldom fewer.
 pub(crate) fn signed(
     make: impl Fn() -> Result<rcgen::Certificate, rcgen::Error>,
 ) -> Result<rcgen::Certificate, AuthorityError> {
@@ -317,7 +318,7 @@ pub(crate) fn signed(
 const ED25519_SIGNATURE_BYTES: usize = 64;
 const P256_SIGNATURE_BYTES: usize = 71;
 
-/// A public key whose private half is elsewhere.
+/// A public key for which we do not have the private key.
 struct RawKey(PublicKey);
 
 impl PublicKeyData for RawKey {
@@ -350,7 +351,7 @@ fn open(city: CityId, sealed: &[u8], key: &CityKey) -> Result<Vec<u8>, Authority
     opened.map(|plain| plain.to_vec()).map_err(|_| AuthorityError::Sealed)
 }
 
-/// 16 bytes, the first of them fixed and below 0x80: always the same length in DER.
+/// A serial number of 16 bytes. The first is fixed and below 0x80, so the DER length is constant.
 pub(crate) fn serial(public_key: &[u8], now: Timestamp) -> SerialNumber {
     let hash = Sha256::new().chain_update(public_key).chain_update(now.0.to_be_bytes()).finalize();
     let mut bytes = hash[..16].to_vec();
@@ -371,7 +372,8 @@ fn validity(now: Timestamp, length_ms: u64) -> Result<(OffsetDateTime, OffsetDat
 fn alternative_names(given: &[String], addresses: &[IpAddr]) -> Result<Vec<SanType>, AuthorityError> {
     let mut names = vec![];
     for name in given.iter().map(String::as_str).chain(["localhost"]) {
-        // A node's name may be no DNS name (`a..b`); clients would then refuse the whole certificate.
+        // Skip a name that is not a valid DNS name (`a..b`), because clients would refuse the whole
+        // certificate.
         if DnsName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok() {
             names.push(SanType::DnsName(name.try_into().map_err(issue_error)?));
         }

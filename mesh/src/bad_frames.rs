@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Scene {
-    /// Sends the bytes of a request; gives the refusal.
+    /// Sends the bytes of a request, and returns the refusal.
     async fn refused(&self, connection: &quinn::Connection, bytes: &[u8]) -> Refusal {
         let answer = self.exchange(connection, bytes).await;
         let read = wire::read_answer(&mut answer.as_slice(), 4096).await.expect("an answer");
@@ -23,7 +23,7 @@ fn framed(payload: &[u8]) -> Vec<u8> {
     scp_codec::frame(wire::VERSION, payload).expect("fits a frame")
 }
 
-/// The frame's header claims so many bytes.
+/// A frame whose header claims `length` bytes.
 fn claiming(length: u32) -> Vec<u8> {
     let mut frame = framed(b"hello");
     frame[2..6].copy_from_slice(&length.to_le_bytes());
@@ -87,7 +87,7 @@ async fn a_request_with_any_bit_of_its_frame_flipped_is_refused() {
     assert!(connection.close_reason().is_none(), "the connection survives it");
 }
 
-/// Nobody waits for an answer to a message: what is damaged is dropped, and the next one is heard.
+/// One-way messages get no response: a damaged one is dropped, and the next one is received.
 #[tokio::test]
 async fn a_damaged_message_is_dropped_and_the_next_is_heard() {
     let scene = scene().await;
@@ -107,7 +107,7 @@ async fn a_damaged_message_is_dropped_and_the_next_is_heard() {
     };
     for (at, bytes) in cut.chain(flipped).enumerate() {
         send(&bytes).await;
-        // An exchange now and then, so that none is dropped merely because there are many.
+        // Wait for a reply now and then, so that no message is dropped merely because too many are queued.
         if at % HEADER_BYTES == 0 {
             scene.refused(&connection, &[]).await;
         }

@@ -28,14 +28,15 @@ use crate::{
     wire::{self, Hello, Kind, Preamble, WireError},
 };
 
-/// An attempt that takes longer has met a dead peer, a firewall or a lossy path; the next one may not.
+/// Timeout of one connection attempt. A slower attempt has hit a dead peer, a firewall or a lossy path, and a
+/// new one may do better.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A gossip message that did not leave within this, connecting included, is worth nothing any more.
+/// Timeout for sending a gossip message, including connecting. After that the message is outdated.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Nor is a heartbeat or an alarm after this.
+/// Timeout for sending a heartbeat or an alarm. After that the message is outdated.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whom to ask, on which lane, and how long to wait.
+/// The peer, the channel and the timeout of a call.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Call {
     pub(crate) peer: NodeId,
@@ -43,7 +44,7 @@ pub(crate) struct Call {
     pub(crate) timeout: Duration,
 }
 
-/// How far a call had come when its time was over.
+/// How far a call had progressed when it timed out.
 #[derive(Default)]
 struct Progress(AtomicU8);
 
@@ -106,7 +107,7 @@ async fn run<T>(
     asking: impl Future<Output = Result<T, MeshError>>,
 ) -> Result<T, MeshError> {
     tokio::select! {
-        // First, because after the end everything else is unreachable too.
+        // Check cancellation first, because after a shutdown everything else is unreachable too.
         biased;
         () = shared.cancel.cancelled() => Err(MeshError::ShutDown),
         result = timeout(call.timeout, asking) => result.unwrap_or_else(|_| Err(progress.timed_out(call))),
@@ -131,7 +132,7 @@ fn checked_peer(shared: &Arc<Shared>, call: Call, body: &Bytes) -> Result<Arc<Pe
 
 type Streams = (quinn::SendStream, quinn::RecvStream);
 
-/// Gets a link, opens a stream on it and sends the opening words.
+/// Gets a link, opens a stream on it and sends the preamble.
 async fn begin(
     shared: &Arc<Shared>,
     call: Call,
@@ -150,16 +151,17 @@ async fn begin(
             return Err(MeshError::CertificateExpired { peer: call.peer });
         }
         let used = link.enter();
-        // A link that has just broken fails here, before anything was sent: the next turn finds another.
+        // A link that has just broken fails here, before anything was sent, so it is safe to retry with
+        // another link.
         let Ok((mut send, receive)) = link.connection.open_bi().await else { continue };
-        // An error means that the stream is closed, which the write reports.
+        // Ignore the error: it means that the stream is closed, which the write below reports.
         let _ = send.set_priority(call.lane.priority());
         progress.is(Progress::SENT);
-        // The body goes out as it is: copies of large ones are a good part of what sending them costs.
+        // Send the body without copying it: for large bodies, copies are a good part of the cost.
         let words = Bytes::from([preamble.encode().as_slice(), &header].concat());
         return match send.write_all_chunks(&mut [words, body.clone()]).await {
             Ok(()) => Ok(((send, receive), used)),
-            // Refused before all was written: the answer says why.
+            // The peer refused before everything was written; its response says why.
             Err(WriteError::Stopped(_)) => Ok(((send, receive), used)),
             Err(error) => Err(MeshError::Broken { peer: call.peer, why: error.to_string() }),
         };
@@ -170,7 +172,7 @@ fn broken(peer: NodeId, error: &WireError) -> MeshError {
     MeshError::Broken { peer, why: error.to_string() }
 }
 
-/// An open link to the peer; dials, or waits for who dials.
+/// Returns an open link to the peer. Dials, or waits for a dial in progress.
 async fn link(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<Arc<Link>, MeshError> {
     let mut outcomes = peer.outcomes();
     let asked_at = outcomes.borrow().count;
@@ -184,7 +186,7 @@ async fn link(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<Arc<Link>, MeshE
             Way::Dial(attempt) => shared.spawn(dial(shared.clone(), peer.clone(), attempt)),
             Way::Wait => {}
         }
-        // The sender lives in `peer`, which we hold.
+        // This cannot fail, because the sender lives in `peer`, which we hold.
         let _ = outcomes.changed().await;
         let outcome = outcomes.borrow_and_update().clone();
         if let (true, Some(failure)) = (outcome.count > asked_at, outcome.failure) {
@@ -193,7 +195,7 @@ async fn link(shared: &Arc<Shared>, peer: &Arc<Peer>) -> Result<Arc<Link>, MeshE
     }
 }
 
-/// Starts a dial when there is no link and none is in progress; for those who do not wait.
+/// Starts a dial if there is no link and none is in progress. For callers that do not wait.
 fn link_now(shared: &Arc<Shared>, id: NodeId) -> Result<Arc<Link>, MeshError> {
     let unreachable = |why: &str| MeshError::Unreachable { peer: id, why: why.into() };
     let Some(peer) = shared.known_peer(id) else { return Err(unreachable("its address is not known")) };
@@ -209,7 +211,7 @@ fn link_now(shared: &Arc<Shared>, id: NodeId) -> Result<Arc<Link>, MeshError> {
     }
 }
 
-/// One attempt; a peer that moves meanwhile is dialed where it went.
+/// Makes one attempt to connect. A peer that moves meanwhile is dialed at its new address.
 async fn dial(shared: Arc<Shared>, peer: Arc<Peer>, attempt: Dial) {
     let mut moved = peer.moved.subscribe();
     if let Some(at) = attempt.not_before {
@@ -240,7 +242,7 @@ async fn dial(shared: Arc<Shared>, peer: Arc<Peer>, attempt: Dial) {
     }
 }
 
-/// Dials the address once, for the sake of the certificate that is shown there.
+/// Dials the address once, to see which certificate is presented there.
 pub(crate) async fn listens(shared: &Arc<Shared>, node: NodeId, address: SocketAddr) -> bool {
     let Ok(Ok(link)) = timeout(DIAL_TIMEOUT, connect(shared, node, address)).await else { return false };
     link.close(CloseCode::Goodbye, "only a question");
@@ -276,7 +278,7 @@ async fn hello(connection: &quinn::Connection) -> Result<Hello, String> {
     scp_codec::from_payload(&payload).map_err(|error| error.to_string())
 }
 
-/// The peer's sentence, if it closed the connection because we are not a member.
+/// The peer's message, if it closed the connection because we are not a member.
 fn closed_as_outsider(connection: &quinn::Connection) -> Option<String> {
     match connection.close_reason()? {
         ConnectionError::ApplicationClosed(close)
@@ -303,14 +305,14 @@ pub(crate) fn send(shared: &Arc<Shared>, peer: NodeId, lane: Lane, message: Byte
     let known = shared.known_peer(peer).filter(|known| known.address().is_some());
     let (link, known) = match (link, known) {
         (Ok(link), _) => (Some(link), shared.peer(peer)),
-        // News that is lost is lost to all that would have heard it from there.
+        // Lost news is also lost to all nodes that would have received it from that peer.
         (Err(MeshError::Unreachable { .. }), Some(known)) => (None, known),
         (Err(error), _) => return Err(error),
     };
     let permit = known.asking(lane).try_acquire_owned().map_err(|_| MeshError::Busy { peer })?;
     let waits = shared.clone();
     shared.spawn(async move {
-        // Best effort: whoever misses a message is told the same again in the next round.
+        // Best effort: a peer that misses a message gets the same again in the next round.
         if lane == Lane::Probe {
             if let Ok(Ok(link)) = timeout(PROBE_TIMEOUT, self::link(&waits, &known)).await {
                 let _ = probe_out(&link, &message);
@@ -343,7 +345,7 @@ async fn message_to(
     {
         return Ok(());
     }
-    // There was none, or it was of an earlier life of the peer's: the first packet showed it.
+    // There was no link, or the peer has restarted since it was opened, so connect again.
     let link = link(shared, peer).await.map_err(std::io::Error::other)?;
     message_out(&link, lane, message).await
 }
@@ -358,7 +360,7 @@ async fn message_out(link: &Arc<Link>, lane: Lane, message: &[u8]) -> std::io::R
     stream.write_u8(lane.code()).await?;
     AsyncWriteExt::write_all(&mut stream, &frame).await?;
     stream.finish()?;
-    // Until it has arrived.
+    // Wait until the message has arrived.
     stream.stopped().await?;
     Ok(())
 }

@@ -21,7 +21,7 @@ use x509_parser::{
 
 use crate::authority::BACKDATE_MS;
 
-/// Why a certificate is not what it should be.
+/// Why a certificate is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     #[error("it is not an X.509 certificate")]
@@ -36,7 +36,7 @@ pub enum CertificateError {
     NotAnAuthority,
 }
 
-/// The parts of a certificate that we judge.
+/// The parts of a certificate that we check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
     pub public_key: PublicKey,
@@ -45,7 +45,7 @@ pub struct Certificate {
     pub is_authority: bool,
 }
 
-/// The id that follows from a key: the first 8 bytes, big endian, of its SHA-256.
+/// The id derived from a key: the first 8 bytes, big endian, of its SHA-256.
 pub fn node_id(key: &PublicKey) -> NodeId {
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 32]>::from(Sha256::digest(key.0));
     NodeId(u64::from_be_bytes([a, b, c, d, e, f, g, h]))
@@ -76,7 +76,7 @@ impl Certificate {
         node_id(&self.public_key)
     }
 
-    /// When the authority vouched for it.
+    /// When the CA issued the certificate.
     pub fn issued_at(&self) -> Timestamp {
         self.not_before.plus_ms(BACKDATE_MS)
     }
@@ -86,14 +86,14 @@ impl Certificate {
     }
 }
 
-/// Reads a node's certificate and checks that `authority` signed it. Says nothing about the time.
+/// Reads a node's certificate and checks that `authority` signed it. Does not check validity times.
 pub fn issued_by(der: &[u8], authority_der: &[u8]) -> Result<Certificate, CertificateError> {
     is_signed_by(&parse(der)?, &parse(authority_der)?)?;
     let facts = Certificate::parse(der)?;
     if facts.is_authority { Err(CertificateError::NotALeaf) } else { Ok(facts) }
 }
 
-/// The same for a node's certificate that may be from a successor of `authority`.
+/// Like `issued_by`, for a node's certificate that may come from a successor of `authority`.
 pub fn chained_to(
     chain: &[CertificateDer<'_>],
     authority_der: &[u8],
@@ -121,7 +121,8 @@ pub fn all_from_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, Certifica
     all.ok().filter(|all| !all.is_empty()).ok_or(CertificateError::Malformed)
 }
 
-/// The name of one of our CAs, for another certificate of it.
+/// Reads the subject name from the certificate of one of our CAs, in order to issue another certificate for
+/// that CA.
 pub(crate) fn subject_names(der: &[u8]) -> Result<DistinguishedName, CertificateError> {
     let (parsed, mut names) = (parse(der)?, DistinguishedName::new());
     let organisation = parsed.subject().iter_organization().map(|it| (DnType::OrganizationName, it));
@@ -166,14 +167,14 @@ pub(crate) fn signature_bytes(der: &[u8]) -> Result<usize, CertificateError> {
     parse(der).map(|parsed| parsed.signature_value.data.len())
 }
 
-/// From when until when it is good.
+/// The start and end of a certificate's validity.
 pub(crate) fn validity(der: &[u8]) -> Result<(Timestamp, Timestamp), CertificateError> {
     let parsed = parse(der)?;
     let validity = parsed.validity();
     Ok((timestamp(validity.not_before), timestamp(validity.not_after)))
 }
 
-/// Whether clients that come by any of these addresses accept it.
+/// Whether clients that connect by any of these addresses accept the certificate.
 pub fn has_addresses(der: &[u8], addresses: &[IpAddr]) -> bool {
     let Ok(parsed) = parse(der) else { return false };
     let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };

@@ -19,7 +19,8 @@ use crate::{
     transport::Duplex,
 };
 
-/// Another country is some 100 ms away; who does not answer within this is not there.
+/// Connect timeout. Another country is some 100 ms away; a node that does not respond within this time is
+/// unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub enum Vouching {
     ThroughSuccessor,
 }
 
-/// A connection to a node of another city; clones are the same one. It ends with its last clone.
+/// A connection to a node of another city. Clones share it, and it ends with the last clone.
 #[derive(Clone)]
 pub struct CityLink {
     connection: quinn::Connection,
@@ -41,13 +42,14 @@ impl CityLink {
         Self { connection, chain }
     }
 
-    /// The node at the other end, if this authority (PEM) vouches for it now; otherwise what is wrong.
+    /// Returns the peer's node id if its certificate chains to this CA (PEM) and is valid now; otherwise the
+    /// reason why not.
     pub fn is_of(&self, authority_pem: &str, now: Timestamp) -> Result<NodeId, String> {
         let authority = certificate::from_pem(authority_pem).map_err(|error| error.to_string())?;
         check_city(&self.chain, &authority, now)
     }
 
-    /// Whether this CA (PEM) vouches for the other end: directly, through a successor, or not at all.
+    /// Whether the peer's certificate was issued by this CA (PEM), by a successor of it, or by neither.
     pub fn relation_to(&self, authority_pem: &str) -> Option<Vouching> {
         let authority = certificate::from_pem(authority_pem).ok()?;
         certificate::chained_to(&self.chain, &authority).ok()?;
@@ -63,30 +65,30 @@ impl CityLink {
         self.connection.close_reason().is_none()
     }
 
-    /// Bytes both ways with the other city.
+    /// Opens a bidirectional stream to the other city.
     pub async fn open(&self) -> Result<Duplex, String> {
         let streams = self.connection.open_bi().await.map_err(|error| error.to_string())?;
         Ok(serve::duplex(streams, Arc::new(self.clone())))
     }
 
-    /// The next stream that the other city opens; none when the link has ended.
+    /// The next stream that the other city opens; `None` when the link has ended.
     pub async fn accept(&self) -> Option<Duplex> {
         let streams = self.connection.accept_bi().await.ok()?;
         Some(serve::duplex(streams, Arc::new(self.clone())))
     }
 
-    /// Ends the link for both sides, with a sentence for the other one.
+    /// Ends the link for both sides, with a message for the other one.
     pub fn close(&self, why: &str) {
         self.connection.close(CloseCode::Goodbye.number().into(), why.as_bytes());
     }
 
-    /// Waits until the link has ended, and says why.
+    /// Waits until the link has ended, and returns the reason.
     pub async fn closed(&self) -> String {
         said(&self.connection.closed().await)
     }
 }
 
-/// What the other side said when it closed; otherwise what happened.
+/// The peer's reason for closing the connection, or else the error itself.
 fn said(error: &quinn::ConnectionError) -> String {
     match error {
         quinn::ConnectionError::ApplicationClosed(close) => {
@@ -122,7 +124,7 @@ impl Mesh {
     }
 }
 
-/// A node that says it is another city's.
+/// Serves a node that claims to belong to another city.
 pub(crate) async fn serve(shared: &Arc<Shared>, connection: quinn::Connection) {
     let link = CityLink::new(connection);
     shared.ports.service.city(link.clone()).await;

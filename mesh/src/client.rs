@@ -30,7 +30,7 @@ use crate::{
     transport::Duplex,
 };
 
-/// A node that does not answer within this is not there; another one is.
+/// A node that does not respond within this time is unreachable; another one can be tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why there is no connection.
@@ -44,11 +44,11 @@ pub enum ConnectError {
     ForeignCity { address: SocketAddr, why: String },
 }
 
-/// Bytes both ways with one node of the city; dropping it ends the connection.
+/// A bidirectional stream to one node of the city. Dropping it ends the connection.
 #[derive(Debug)]
 pub struct ClientStream {
     duplex: Duplex,
-    /// Which node it is.
+    /// The node at the other end.
     pub node: NodeId,
 }
 
@@ -81,7 +81,8 @@ pub async fn connect(address: SocketAddr, authority_pem: &str) -> Result<ClientS
     Ok(ClientStream { duplex: serve::duplex(streams, Arc::new((endpoint, connection))), node })
 }
 
-/// The first certificate must be a node's, by this authority or a successor of it, and valid now.
+/// Checks that the chain starts with a node certificate that is valid now, and was issued by this CA or a
+/// successor of it.
 pub(crate) fn check_city(
     chain: &[CertificateDer<'static>],
     authority: &[u8],

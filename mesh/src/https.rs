@@ -24,15 +24,15 @@ use crate::{
 /// A point on P-256: 0x04 and two numbers of 32 bytes.
 const POINT_BYTES: usize = 65;
 
-/// What a voter answers: PEM texts.
+/// A voter's response, as PEM texts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpsPapers {
     pub certificate: String,
-    /// What clients have to trust.
+    /// The CA certificate that clients have to trust.
     pub authority: String,
 }
 
-/// The authority that signs for HTTPS: the city's own, if browsers accept it.
+/// The CA that signs for HTTPS: the city's own, if browsers accept it.
 pub fn https_authority(authority: Authority, key: &CityKey) -> Result<Authority, AuthorityError> {
     if authority.suits_browsers() {
         return Ok(authority);
@@ -44,7 +44,7 @@ pub fn https_authority(authority: Authority, key: &CityKey) -> Result<Authority,
     let pair = KeyPair::try_from(secret.as_bytes()).map_err(issue_error)?;
     let mut names = DistinguishedName::new();
     names.push(DnType::CommonName, format!("HTTPS of {}", authority.city()));
-    // The same on every voter, whenever it is made.
+    // Use a fixed start of validity, so that every voter creates the same certificate, at whatever time.
     let (from, _) = certificate::validity(authority.certificate()).map_err(|error| failed(&error))?;
     Authority::with_key(authority.city(), names, pair, from.plus_ms(BACKDATE_MS), AUTHORITY_VALIDITY_MS)
 }
@@ -101,7 +101,7 @@ impl HttpsKey {
         KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map(Self).map_err(issue_error)
     }
 
-    /// What a voter certifies.
+    /// The public key, which a voter certifies.
     pub fn public_half(&self) -> &[u8] {
         self.0.der_bytes()
     }
@@ -123,7 +123,7 @@ impl HttpsIdentity {
         )
     }
 
-    /// Reads what [`HttpsIdentity::pem`] gave.
+    /// Parses the output of [`HttpsIdentity::pem`].
     pub fn from_pem(pem: &str) -> Result<Self, CertificateError> {
         let malformed = |_| CertificateError::Malformed;
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(malformed)?;
@@ -137,7 +137,7 @@ impl HttpsIdentity {
         Ok(Self { pem: pem.to_owned(), key, chain, validity })
     }
 
-    /// Key, certificate and authority, one after the other.
+    /// The key, the certificate and the CA, concatenated as PEM.
     pub fn pem(&self) -> &str {
         &self.pem
     }
@@ -163,7 +163,7 @@ impl HttpsIdentity {
         self.key.clone_key()
     }
 
-    /// Whether half of the certificate's life is over, or has not begun.
+    /// Whether the certificate needs renewal: half of its lifetime is over, or it is not valid yet.
     pub fn is_due(&self, now: Timestamp) -> bool {
         let (from, until) = self.validity;
         now < from || now.since_ms(from) >= until.since_ms(from) / 2

@@ -39,7 +39,7 @@ use crate::{
     members::Members,
 };
 
-/// Why an identity could not be read, made or kept.
+/// Why an identity could not be read, created or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("{path}: {source}", path = path.display())]
@@ -80,7 +80,7 @@ impl NodeKey {
         Ok(Self::from_pkcs8(document.as_ref()).expect("ring reads the key that ring made"))
     }
 
-    /// `None`: the bytes are not an ed25519 key in PKCS#8.
+    /// Returns `None` if the bytes are not an ed25519 key in PKCS#8.
     pub fn from_pkcs8(pkcs8: &[u8]) -> Option<Self> {
         let pair = Ed25519KeyPair::from_pkcs8(pkcs8).ok()?;
         let public = PublicKey(pair.public_key().as_ref().try_into().ok()?);
@@ -96,7 +96,7 @@ impl NodeKey {
         self.inner.public
     }
 
-    /// An ed25519 signature.
+    /// Signs `message` with ed25519.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         let signature = self.inner.pair.sign(message);
         signature.as_ref().try_into().expect("an ed25519 signature has 64 bytes")
@@ -123,8 +123,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Checks that the certificate is the key's and the authority's. It may have expired: an expired
-    /// identity is still good for being renewed.
+    /// Checks that the certificate matches the key and the CA. It may have expired: an expired identity can
+    /// still be renewed.
     pub fn new(key: NodeKey, certificate_pem: &str, authority_pem: &str) -> Result<Self, IdentityError> {
         let mut chain = certificate::all_from_pem(certificate_pem)?;
         let authority = certificate::from_pem(authority_pem)?;
@@ -142,7 +142,8 @@ impl Identity {
         })
     }
 
-    /// From a certificate of `authority_pem`, or from a whole chain that ends with its own CA.
+    /// Builds an identity from a certificate of `authority_pem`, or from a complete chain that ends with its
+    /// own CA.
     fn from_text(key: NodeKey, text: &str, authority_pem: &str) -> Result<Self, IdentityError> {
         match text.rfind("-----BEGIN CERTIFICATE").filter(|at| !text[..*at].trim().is_empty()) {
             Some(at) => Self::new(key, &text[..at], &text[at..]),
@@ -150,7 +151,8 @@ impl Identity {
         }
     }
 
-    /// The same key with a new certificate: of the same CA, or a whole chain that ends with a successor of it.
+    /// Returns this identity with a new certificate. `text` is a certificate from the same CA, or a complete
+    /// chain that ends with a successor of that CA.
     pub fn renewed(&self, text: &str) -> Result<Self, IdentityError> {
         let renewed = Self::from_text(self.key.clone(), text, &self.authority_pem)?;
         certificate::chained_to(&renewed.chain, self.authority_der())?;
@@ -183,7 +185,7 @@ impl Identity {
     }
 }
 
-/// Where a node keeps its identity.
+/// The directory in which a node stores its identity.
 #[derive(Debug, Clone)]
 pub struct IdentityDirectory {
     path: PathBuf,
@@ -211,7 +213,7 @@ impl IdentityDirectory {
         }
     }
 
-    /// The node's key; made and kept on the first call.
+    /// Loads the node's key, creating and storing it on the first call.
     pub fn load_or_create_key(&self) -> Result<NodeKey, IdentityError> {
         match self.read(NODE_KEY)? {
             Some(bytes) => NodeKey::from_pkcs8(&bytes).ok_or_else(|| IdentityError::Damaged {
@@ -237,11 +239,12 @@ impl IdentityDirectory {
         Identity::from_text(key, &certificate, &authority).map(Some)
     }
 
-    /// Keeps certificate and authority; the authority first, so that a crash between the two leaves a
-    /// node that has not joined.
+    /// Stores the certificate and the CA. The CA comes first, so that a crash between the two leaves a node
+    /// that has not joined.
     pub fn store(&self, identity: &Identity) -> Result<(), IdentityError> {
         if identity.chain.len() > 2 {
-            // The CA may change, so the first file must be complete by itself.
+            // The CA may be changing, so write the whole chain into the first file, which is then usable by
+            // itself.
             let whole = [&*identity.certificate_pem, &identity.authority_pem].concat();
             self.replace(NODE_CERTIFICATE, whole.as_bytes())?;
             return self.replace(AUTHORITY_CERTIFICATE, identity.authority_pem.as_bytes());
@@ -250,7 +253,7 @@ impl IdentityDirectory {
         self.replace(NODE_CERTIFICATE, identity.certificate_pem.as_bytes())
     }
 
-    /// Leaves the city: certificates and city key go, the node's key stays.
+    /// Leaves the city: removes the certificates and the city key, and keeps the node's key.
     pub fn forget_city(&self) -> Result<(), IdentityError> {
         let names = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
         let keys = names.filter(|name| name.to_string_lossy().starts_with(CITY_KEY));
@@ -273,7 +276,8 @@ impl IdentityDirectory {
         self.store_city_key_of(None, key)
     }
 
-    /// `authority`: the fingerprint of the CA whose key it opens; none for the city's first CA.
+    /// Stores a city key. `authority` is the fingerprint of the CA whose key it opens; `None` for the city's
+    /// first CA.
     pub fn store_city_key_of(&self, authority: Option<Digest>, key: &CityKey) -> Result<(), IdentityError> {
         self.replace(&city_key_file(authority), key.bytes())
     }
@@ -282,7 +286,7 @@ impl IdentityDirectory {
         self.replace(MEMBERS, members.to_text().as_bytes())
     }
 
-    /// None: `scpd` has not written them yet.
+    /// Returns `None` if `scpd` has not written the members yet.
     pub fn load_members(&self) -> Result<Option<Members>, IdentityError> {
         Ok(self.read_text(MEMBERS)?.and_then(|text| Members::from_text(&text)))
     }
@@ -309,7 +313,7 @@ impl IdentityDirectory {
         self.replace(HTTPS, identity.pem().as_bytes())
     }
 
-    /// What this node showed HTTPS clients last; none before a voter certified it.
+    /// The identity that this node last presented to HTTPS clients; `None` before a voter has certified one.
     pub fn load_https(&self) -> Result<Option<HttpsIdentity>, IdentityError> {
         let Some(text) = self.read_text(HTTPS)? else { return Ok(None) };
         HttpsIdentity::from_pem(&text).map(Some).map_err(IdentityError::from)

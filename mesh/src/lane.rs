@@ -5,26 +5,26 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a message is for.
+/// The channel of a message, which determines its purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Lane {
-    /// Agreement: appends, votes, snapshots.
+    /// Consensus: appends, votes, snapshots.
     Raft,
     /// chitchat; one-way messages.
     Gossip,
-    /// Reads and writes on their way to the leader, and everything one node asks another to do.
+    /// Reads and writes that are forwarded to the leader, and all other requests between nodes.
     Forward,
     /// Image chunks as requests; consoles and other long transfers as duplex streams.
     Bulk,
     /// Heartbeats as one-way datagrams; silence reports as requests.
     Probe,
-    /// All that a stranger may use.
+    /// The only channel that an unauthenticated peer may use.
     Join,
-    /// All that a member with an expired certificate may use.
+    /// The only channel that a member with an expired certificate may use.
     Renew,
 }
 
-/// How much of a lane one peer may use at once.
+/// How much of a channel one peer may use concurrently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Largest request, answer or message, in bytes.
@@ -33,12 +33,12 @@ pub struct Limits {
     pub requests_max: usize,
 }
 
-/// Duplex streams in progress to (and, separately, from) one peer: open consoles mostly, which last hours
-/// and cost one idle task each.
+/// Maximum duplex streams in progress to (and, separately, from) one peer. Most are open consoles, which last
+/// hours and cost one idle task each.
 pub const STREAMS_MAX: usize = 64;
 
-/// One-way messages of a lane that wait for their reader. Both lanes repeat themselves within a second:
-/// what does not fit is dropped, never queued.
+/// Maximum one-way messages queued for a channel's reader. Any excess is dropped, which is harmless because
+/// gossip and probes are repeated within a second.
 pub const INBOX_MAX: usize = 1024;
 
 impl Lane {
@@ -50,17 +50,20 @@ impl Lane {
             // An append batch or a snapshot piece is at most a quarter of a codec frame (64 MiB).
             // Raft sends a few at once; the limit leaves room for pipelining.
             Self::Raft => Limits { bytes_max: 16 << 20, requests_max: 64 },
-            // chitchat's own hard limit is 65,507 bytes. Three partners a round; 16 absorb a slow link.
+            // chitchat's own hard limit is 65,507 bytes. A round has three partners; 16 requests leave slack
+            // for a slow link.
             Self::Gossip => Limits { bytes_max: 64 << 10, requests_max: 16 },
-            // A batch of 512 reports or a page of a listing. 256 keep a group commit well filled.
+            // The size fits a batch of 512 reports or a page of a listing. 256 concurrent requests keep a
+            // group commit well filled.
             Self::Forward => Limits { bytes_max: 8 << 20, requests_max: 256 },
             // A chunk is 4 MiB, the manifest of the largest image 8 MiB. 16 chunks fill a 10 Gbit/s link.
             Self::Bulk => Limits { bytes_max: 9 << 20, requests_max: 16 },
             // A silence report on every node of a full cell is under 4 KiB.
             Self::Probe => Limits { bytes_max: 16 << 10, requests_max: 16 },
-            // A profile out; a certificate and the city's members in.
+            // The size fits the reply, which has a certificate and the city's members. The request has only a
+            // node's profile.
             Self::Join => Limits { bytes_max: 1 << 20, requests_max: 4 },
-            // A certificate.
+            // Large enough for a certificate.
             Self::Renew => Limits { bytes_max: 64 << 10, requests_max: 4 },
         }
     }
@@ -82,7 +85,7 @@ impl Lane {
         Self::ALL.into_iter().find(|lane| lane.code() == code)
     }
 
-    /// Carries one-way messages.
+    /// Whether the channel carries one-way messages.
     pub const fn is_one_way(self) -> bool {
         match self {
             Self::Gossip | Self::Probe => true,

@@ -26,27 +26,27 @@ use crate::{
     join::CLOCK_SKEW_MS_MAX,
 };
 
-/// By how much the clock that issued a certificate and the one that stamped our state may differ.
+/// The allowed difference between the clock that issued a certificate and the one that stamped our state.
 const SKEW_MS: u64 = 2 * CLOCK_SKEW_MS_MAX;
 
 /// The keys of the city's members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
     keys: BTreeMap<NodeId, PublicKey>,
-    /// Time of the last command in the state that the keys are from.
+    /// Time of the last command in the state that the keys are from. Nodes that joined later are not listed.
     known_until: Timestamp,
     /// The city's CA, followed by the former ones.
     authorities: Vec<CertificateDer<'static>>,
 }
 
-/// Nobody, and that is certain.
+/// The default is an empty list that is known to be complete.
 impl Default for Members {
     fn default() -> Self {
         Self { keys: BTreeMap::new(), known_until: Timestamp(u64::MAX), authorities: Vec::new() }
     }
 }
 
-/// As if known for all time; see [`Members::known_until`].
+/// Builds a list that counts as known for all time; see [`Members::known_until`].
 impl FromIterator<(NodeId, PublicKey)> for Members {
     fn from_iter<T: IntoIterator<Item = (NodeId, PublicKey)>>(keys: T) -> Self {
         Self { keys: keys.into_iter().collect(), ..Self::default() }
@@ -67,11 +67,11 @@ impl DerefMut for Members {
     }
 }
 
-/// What the members' list says of a key.
+/// The result of looking up a key in the list of members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Known {
     Member,
-    /// Not in the list, which may be too old to have it.
+    /// The key is not in the list, but the list may be too old to have it.
     Perhaps,
     Removed,
 }
@@ -92,19 +92,20 @@ impl Members {
         self
     }
 
-    /// The CA that vouches for unknown keys, on a node whose certificate is from `own`. Either may be the newer one.
+    /// Returns the CA with which to verify unlisted keys: the newer of the list's CA and `own`, which issued
+    /// this node's certificate.
     pub(crate) fn newest<'a>(&'a self, own: &'a [u8]) -> &'a [u8] {
         let is_listed = self.authorities.iter().any(|it| **it == *own);
         self.authorities.first().filter(|_| is_listed).map_or(own, |it| it)
     }
 
-    /// The certificate of a listed key, from any CA that the city has had.
+    /// Parses `leaf` if its key is a member's, and any current or former CA of the city issued it.
     pub(crate) fn of_member(&self, leaf: &[u8]) -> Option<Certificate> {
         let facts = self.authorities.iter().find_map(|it| certificate::issued_by(leaf, it).ok())?;
         (self.look_up(&facts) == Known::Member).then_some(facts)
     }
 
-    /// Whether a connection must end that was accepted under the list `before`.
+    /// Whether a connection to `node`, accepted under the earlier list `before`, must now be closed.
     pub fn excludes(&self, node: NodeId, before: &Self) -> bool {
         let has_new_authority = self.authorities.first() != before.authorities.first();
         !self.contains_key(&node) && (before.contains_key(&node) || has_new_authority)
@@ -115,7 +116,8 @@ impl Members {
         (&self.keys, &self.authorities) == (&other.keys, &other.authorities)
     }
 
-    /// For processes without access to the state: the time, then a line for each key and each CA.
+    /// Serialises the list for processes without access to the state: the time, then a line for each key and
+    /// each CA.
     pub fn to_text(&self) -> String {
         let keys = self.keys.values().map(|key| format!("key {}\n", BASE64.encode(&key.0)));
         let authorities = self.authorities.iter().map(|der| format!("ca {}\n", BASE64.encode(der)));
@@ -142,7 +144,7 @@ impl Members {
     pub(crate) fn look_up(&self, certificate: &Certificate) -> Known {
         match self.keys.get(&certificate.node()) {
             Some(key) if *key == certificate.public_key => Known::Member,
-            // Another key with the same id: not a matter of age.
+            // A member has this id with a different key, so this key is no member's, however old the list is.
             Some(_) => Known::Removed,
             None if certificate.issued_at().plus_ms(SKEW_MS) >= self.known_until => Known::Perhaps,
             None => Known::Removed,

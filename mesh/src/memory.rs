@@ -27,7 +27,7 @@ use crate::{
     wire::bounded_answer,
 };
 
-/// What a duplex stream holds between writer and reader.
+/// Buffer size of a duplex stream between writer and reader.
 const PIPE_BYTES: usize = 64 << 10;
 
 /// All nodes and links. Clones are the same network.
@@ -39,9 +39,9 @@ pub struct MemoryNetwork {
 #[derive(Default)]
 struct Network {
     nodes: BTreeMap<NodeId, Node>,
-    /// One direction each.
+    /// Cut links, each in one direction.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Of every link that has none of its own.
+    /// The delay of every link that has none of its own.
     delay: Duration,
     delays: BTreeMap<(NodeId, NodeId), Duration>,
     asking: BTreeMap<(NodeId, NodeId, Option<Lane>), Arc<Semaphore>>,
@@ -57,13 +57,13 @@ impl MemoryNetwork {
         Self::default()
     }
 
-    /// A node comes up.
+    /// Adds a node to the network.
     pub fn join(&self, node: NodeId, service: Arc<dyn Service>) -> Arc<MemoryTransport> {
         self.inner().nodes.insert(node, Node { service, inboxes: BTreeMap::new() });
         Arc::new(MemoryTransport { us: node, network: self.clone() })
     }
 
-    /// A node is gone, as if killed.
+    /// Removes a node, as if it had been killed.
     pub fn leave(&self, node: NodeId) {
         self.inner().nodes.remove(&node);
     }
@@ -77,12 +77,12 @@ impl MemoryNetwork {
         self.inner().cut.remove(&(from, to));
     }
 
-    /// How long everything from `from` to `to` is in progress.
+    /// Sets the delay of the link from `from` to `to`.
     pub fn set_delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.inner().delays.insert((from, to), delay);
     }
 
-    /// How long everything is in progress on a link of which nothing else was said.
+    /// Sets the delay of all links that have none of their own.
     pub fn set_delay_everywhere(&self, delay: Duration) {
         self.inner().delay = delay;
     }
@@ -91,7 +91,7 @@ impl MemoryNetwork {
         self.inner.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// Takes the way from one node to another; never ends on a link that is cut.
+    /// Waits for the delay from one node to another. Never returns on a link that is cut.
     async fn travel(&self, from: NodeId, to: NodeId) {
         let delay = {
             let inner = self.inner();
@@ -117,7 +117,7 @@ impl MemoryNetwork {
     }
 }
 
-/// One node's end.
+/// One node's endpoint.
 pub struct MemoryTransport {
     us: NodeId,
     network: MemoryNetwork,
@@ -189,7 +189,7 @@ impl Transport for MemoryTransport {
         let delivery = async move {
             network.travel(us, peer).await;
             let inbox = network.inner().nodes.get(&peer).and_then(|node| node.inboxes.get(&lane).cloned());
-            // No reader, or a full inbox: lost, as on the real lanes.
+            // Without a reader, or with a full inbox, the message is lost, as on the real channels.
             let _ = inbox.map(|inbox| inbox.try_send((us, message)));
         };
         let swallowed = self.network.inner().cut.contains(&(us, peer));

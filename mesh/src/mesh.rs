@@ -44,24 +44,25 @@ use crate::{
     transport::{Duplex, MeshError, Service, Transport},
 };
 
-/// Packets that a peer may take without acknowledging them at once. Most are questions and answers, so that the next
-/// one back acknowledges the last; a packet of its own costs both sides as much as one with something in it.
+/// Number of packets that a peer may receive before it must acknowledge them. Most traffic is requests and
+/// responses, so the next packet back carries the acknowledgement; a separate one costs both sides as much as
+/// a data packet.
 const UNACKNOWLEDGED_MAX: u32 = 8;
-/// Assumed before the first answer; a lost first packet is repeated after three times this. Cities are
-/// wider than a room and smaller than a continent.
+/// The round-trip time assumed before the first response. A lost first packet is resent after three times
+/// this. The value suits a city that spans more than a room and less than a continent.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// Unread bytes of one stream: a chunk's worth, so that a transfer runs at full speed.
+/// Flow control window of one stream. It holds a whole chunk, so that a transfer runs at full speed.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// Unread bytes of one connection.
+/// Flow control window of one connection.
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
-/// The largest datagram that is tried, where the path takes more than Ethernet's usual 1,472 bytes: jumbo
-/// frames, loopback. Each packet costs the same work, however large. quinn hands the kernel ten at once, which
-/// together have to stay below 64 KiB.
+/// The largest datagram that is tried on a path that carries more than Ethernet's usual 1,472 bytes, such as
+/// jumbo frames or loopback. Larger is cheaper, because the work is per packet. But quinn passes ten at a
+/// time to the kernel, and together they must stay below 64 KiB.
 pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6_500;
-/// How often a connection tries again whether its path takes larger datagrams: paths hardly ever change, and a
-/// search is a dozen packets of the largest sizes.
+/// Interval between path MTU searches. It is long because paths hardly ever change, and a search sends a
+/// dozen packets of the largest sizes.
 const PATH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// How long [`Mesh::shutdown`] waits for peers to hear the goodbye.
+/// How long [`Mesh::shutdown`] waits for peers to learn that their connections are closed.
 const GOODBYE: Duration = Duration::from_millis(500);
 
 /// Where to listen.
@@ -76,8 +77,8 @@ pub struct MeshConfig {
 pub struct Ports {
     pub service: Arc<dyn Service>,
     pub clock: Arc<dyn Clock>,
-    /// `None`: not known yet (before the first snapshot of the state), then every certificate of the
-    /// city's authority that is valid now is a member's.
+    /// `None` until the first snapshot of the state. Meanwhile every currently valid certificate of the
+    /// city's CA counts as a member's.
     pub members: watch::Receiver<Option<Arc<Members>>>,
 }
 
@@ -96,13 +97,13 @@ impl From<rustls::Error> for MeshStartError {
     }
 }
 
-/// A handle; clones are the same mesh.
+/// A handle to this node's mesh. Clones share the same instance.
 #[derive(Clone)]
 pub struct Mesh {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// What all tasks of one mesh share.
+/// State shared by all tasks of one mesh.
 pub(crate) struct Shared {
     pub(crate) key: NodeKey,
     pub(crate) endpoint: quinn::Endpoint,
@@ -110,10 +111,10 @@ pub(crate) struct Shared {
     papers: Mutex<Papers>,
     peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     inboxes: Mutex<Inboxes>,
-    /// Who was a member once and is not any more, as far as this process has seen. Certainty where
-    /// [`Members::known_until`] gives none: a node that is removed seconds after it was vouched for.
+    /// The nodes whose removal this process has seen. [`Members::known_until`] cannot rule out a node that is
+    /// removed seconds after its certificate was issued; this set can.
     removed: Mutex<BTreeSet<NodeId>>,
-    /// The socket is ours to let go of.
+    /// Whether we own the socket, and so release it.
     owns_socket: AtomicBool,
     pub(crate) cancel: CancellationToken,
     pub(crate) tasks: TaskTracker,
@@ -122,12 +123,12 @@ pub(crate) struct Shared {
 /// Readers of one-way messages, by lane.
 type Inboxes = [Option<mpsc::Sender<(NodeId, Bytes)>>; Lane::ALL.len()];
 
-/// What a reload replaces.
+/// The credentials and configurations that a reload replaces.
 struct Papers {
     authority: Vec<u8>,
     ours: Certificate,
     client: quinn::ClientConfig,
-    /// For nodes of other cities.
+    /// Client configuration for nodes of other cities.
     client_of_cities: quinn::ClientConfig,
 }
 
@@ -140,7 +141,7 @@ impl Papers {
 }
 
 impl Mesh {
-    /// Listens, and serves members and strangers from now on.
+    /// Listens, and serves members and unauthenticated peers from now on.
     pub async fn start(config: MeshConfig, identity: Identity, ports: Ports) -> Result<Self, MeshStartError> {
         let listen = |source| MeshStartError::Listen { address: config.listen, source };
         let runtime: Arc<dyn Runtime> = Arc::new(quinn::TokioRuntime);
@@ -151,7 +152,7 @@ impl Mesh {
         Ok(mesh)
     }
 
-    /// As [`Mesh::start`], on a socket and runtime of the caller's: a simulated network, for one.
+    /// Like [`Mesh::start`], on the caller's socket and runtime, such as a simulated network.
     pub fn start_on(
         socket: Arc<dyn AsyncUdpSocket>,
         runtime: Arc<dyn Runtime>,
@@ -189,7 +190,7 @@ impl Mesh {
         self.shared.endpoint.local_addr().expect("a bound socket has an address")
     }
 
-    /// Where a peer listens now; `None` forgets it. A new address is tried at once.
+    /// Sets a peer's address; `None` forgets it. A new address is tried immediately.
     pub fn set_address(&self, peer: NodeId, address: Option<SocketAddr>) {
         if peer == self.shared.us() {
             return;
@@ -199,13 +200,13 @@ impl Mesh {
         }
     }
 
-    /// Whether a node with this identity listens at this address, wherever its address is said to be.
+    /// Whether a node with this identity listens at this address, regardless of its recorded address.
     pub async fn listens(&self, node: NodeId, address: SocketAddr) -> bool {
         call::listens(&self.shared, node, address).await
     }
 
-    /// Takes a renewed certificate into use for new connections; those that are open stay, but for those
-    /// that only renewed.
+    /// Uses a renewed certificate for new connections. Open connections stay, except those that were only for
+    /// renewal.
     pub fn reload(&self, identity: Identity) -> Result<(), MeshStartError> {
         if identity.id() != self.shared.us() {
             return Err(MeshStartError::Tls { why: "the certificate is another node's".into() });
@@ -226,12 +227,12 @@ impl Mesh {
         peers
     }
 
-    /// The same, with where they are.
+    /// Peers with an open connection, each with its address.
     pub fn whereabouts(&self) -> Vec<(NodeId, SocketAddr)> {
         self.shared.links().iter().map(|link| (link.peer, link.connection.remote_address())).collect()
     }
 
-    /// Says goodbye to all peers, stops and frees the port. Requests in progress fail.
+    /// Closes all connections, stops the mesh and frees the port. Requests in progress fail.
     pub async fn shutdown(&self) {
         let shared = &self.shared;
         shared.cancel.cancel();
@@ -241,7 +242,7 @@ impl Mesh {
             shared.tasks.wait().await;
             shared.endpoint.wait_idle().await;
         };
-        // A peer that is dead does not confirm; it is not waited for.
+        // Limit the wait, because a dead peer never confirms.
         let _ = tokio::time::timeout(GOODBYE, gone).await;
         if shared.owns_socket.load(Ordering::Relaxed) {
             shared.let_go_of_the_port();
@@ -301,7 +302,7 @@ impl Shared {
         self.papers().client_of_cities.clone()
     }
 
-    /// The peer's entry; made when it is new.
+    /// The peer's entry, which is created if it is new.
     pub(crate) fn peer(&self, id: NodeId) -> Arc<Peer> {
         self.peers().entry(id).or_insert_with(|| Peer::new(self.us(), id)).clone()
     }
@@ -332,7 +333,8 @@ impl Shared {
         peers.iter().flat_map(|peer| peer.links()).collect()
     }
 
-    /// Judges the key that a handshake proved; and our own certificate, which binds both ends alike.
+    /// Checks the peer's certificate after a handshake. Our own certificate is checked too, because its
+    /// expiry restricts the connection just as the peer's would.
     pub(crate) fn judge(
         &self,
         connection: &quinn::Connection,
@@ -351,19 +353,20 @@ impl Shared {
         Ok((facts, if we_are_valid { standing } else { Standing::RenewOnly }))
     }
 
-    /// A one-way message came in. A full inbox drops it: both lanes repeat themselves.
+    /// Delivers a one-way message, or drops it if the inbox is full. Gossip and probes are both repeated.
     pub(crate) fn deliver(&self, from: NodeId, lane: Lane, message: Bytes) {
         if let Some(inbox) = &self.inboxes()[lane.index()] {
             let _ = inbox.try_send((from, message));
         }
     }
 
-    /// quinn closes its socket when the last handle is dropped, and handles like ours may live on. Moving
-    /// the closed endpoint elsewhere frees the port for the next mesh at once.
+    /// Frees the UDP port immediately, for the next mesh. quinn closes its socket only when the last handle
+    /// is dropped, which may be much later, so this rebinds the closed endpoint to another socket.
     pub(crate) fn let_go_of_the_port(&self) {
         // Connections hold the socket too.
         self.peers().clear();
-        // quinn keeps the previous socket for packets that are in progress: the second move drops ours.
+        // Rebind twice: quinn keeps the previous socket for packets in flight, so only the second rebind
+        // drops ours.
         for _ in 0..2 {
             let elsewhere = std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0));
             if let Err(error) = elsewhere.and_then(|socket| self.endpoint.rebind(socket)) {
@@ -392,7 +395,7 @@ pub(crate) fn peer_chain(
     identity.downcast::<Vec<rustls::pki_types::CertificateDer<'static>>>().ok().map(|chain| *chain)
 }
 
-/// Cuts off whoever the state no longer knows.
+/// Disconnects the nodes that the state no longer knows.
 async fn follow_members(shared: Arc<Shared>) {
     let mut members = shared.ports.members.clone();
     let mut before: Option<Arc<Members>> = None;
@@ -412,7 +415,8 @@ async fn follow_members(shared: Arc<Shared>) {
             for link in shared.links().into_iter().filter(is_out) {
                 link.close(CloseCode::NotAMember, "the node was removed from the city");
             }
-            // One with an address may be a member by the next change; the node forgets it by itself.
+            // Keep peers that have an address: they may become members with the next change, and the node
+            // clears their address itself.
             shared.peers().retain(|id, peer| now.contains_key(id) || peer.address().is_some());
         }
         before = now.or(before);
@@ -422,7 +426,7 @@ async fn follow_members(shared: Arc<Shared>) {
     }
 }
 
-/// What the endpoint accepts with; and what it dials members, and other cities, with.
+/// The TLS configurations for accepting connections, and for dialing members and other cities.
 fn tls_configs(
     identity: &Identity,
 ) -> Result<(quinn::ServerConfig, [quinn::ClientConfig; 2]), rustls::Error> {
@@ -439,7 +443,8 @@ fn tls_configs(
     Ok((server, [client, of_cities]))
 }
 
-/// A quiet connection is kept for long and says nothing: whether the peer lives is watched by [`pulse`].
+/// Transport settings between members. An idle connection stays open for long and sends nothing; [`pulse`]
+/// monitors whether the peer is alive.
 fn between_members() -> TransportConfig {
     let mut transport = transport_config(DATAGRAM_BYTES_MAX);
     let rest = IdleTimeout::try_from(pulse::REST).expect("minutes fit into a QUIC varint");
@@ -447,8 +452,8 @@ fn between_members() -> TransportConfig {
     transport
 }
 
-/// For who dials and is no member: it keeps its connection up. Datagrams grow up to `datagram_bytes_max` where
-/// the path takes them.
+/// The configuration for a dialer that is not a member, which keeps its connection alive. Datagrams grow up
+/// to `datagram_bytes_max` if the path allows.
 pub(crate) fn transport_config(datagram_bytes_max: u16) -> TransportConfig {
     let requests: usize = Lane::ALL.iter().map(|lane| lane.limits().requests_max).sum();
     let streams = u32::try_from(requests + STREAMS_MAX).expect("the limits are small");
@@ -456,7 +461,8 @@ pub(crate) fn transport_config(datagram_bytes_max: u16) -> TransportConfig {
     let mut datagrams = MtuDiscoveryConfig::default();
     datagrams.upper_bound(datagram_bytes_max).interval(PATH_INTERVAL);
     let mut acknowledging = AckFrequencyConfig::default();
-    // A gap is told at once, as without the extension: what was lost is sent again no later.
+    // A gap is still acknowledged immediately, as without the ACK frequency extension, so lost packets are
+    // resent no later.
     acknowledging.ack_eliciting_threshold(UNACKNOWLEDGED_MAX.into()).reordering_threshold(1u32.into());
     let mut transport = TransportConfig::default();
     transport

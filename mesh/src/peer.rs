@@ -39,13 +39,14 @@ use crate::{
     transport::MeshError,
 };
 
-/// Two connections of opposite directions that began within this time are a simultaneous dial; a later
-/// one means that the peer lost the earlier.
+/// Two connections in opposite directions that start within this time count as a simultaneous dial. A later
+/// one means that the peer has lost the earlier connection.
 const SIMULTANEOUS: Duration = Duration::from_secs(3);
-/// A connection that is only good for renewal is given up after this: as long as nodes wait between two attempts
-/// to renew, so that each attempt finds who is connected.
+/// A connection that allows only certificate renewal is closed after this time. It equals the interval
+/// between renewal attempts, so that each attempt sees which peers are connected.
 const RENEWING: Duration = Duration::from_secs(5);
-/// A restarting process is back within a few of the first pauses, and a peer that returns is found within a second.
+/// Reconnection backoff. A restarting process is back within the first few pauses, and a peer that returns is
+/// found within a second.
 const BACKOFF: Backoff = Backoff::from_millis(50, 1_000);
 
 /// Close codes of our connections.
@@ -54,10 +55,10 @@ pub(crate) enum CloseCode {
     Goodbye,
     NotAMember,
     Superseded,
-    /// A certificate was renewed, or may have been: come again with the new one.
+    /// A certificate was or may have been renewed: reconnect with the new one.
     Reauthenticate,
     Busy,
-    /// The peer owes a sign of life.
+    /// The peer has sent no sign of life.
     Silent,
 }
 
@@ -74,11 +75,11 @@ impl CloseCode {
     }
 }
 
-/// A judged connection to a peer.
+/// An authenticated connection to a peer.
 pub(crate) struct Link {
     pub(crate) connection: quinn::Connection,
     pub(crate) peer: NodeId,
-    /// What the peer showed.
+    /// The certificate that the peer presented.
     pub(crate) certificate: Certificate,
     pub(crate) dialed_by_us: bool,
     pub(crate) standing: Standing,
@@ -139,9 +140,9 @@ impl Link {
         self.uses.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the ends may only renew here and have had the time to. A connection keeps the certificates that it
-    /// began with, and who renewed while it was being made, or lost the word that the other one did, would find
-    /// every lane closed.
+    /// Whether a renewal-only link has been open long enough, and should be closed. A connection keeps the
+    /// certificates from its handshake, so it would stay restricted if one end renewed while it was being
+    /// established, or missed the notice that the other end did.
     pub(crate) fn had_its_time(&self, now: Instant) -> bool {
         let age = now.saturating_duration_since(self.established);
         self.standing == Standing::RenewOnly && age >= RENEWING && !self.is_in_use()
@@ -152,9 +153,9 @@ impl Link {
     }
 }
 
-/// Closes a link that lost or was left behind, once nothing has used it for a while.
+/// Closes a link that lost a simultaneous dial or was superseded, once nothing has used it for a while.
 pub(crate) async fn retire(link: Arc<Link>) {
-    /// Long enough for the other end to have noticed the winner.
+    /// Long enough for the other end to switch to the link that replaces this one.
     const LINGER: Duration = Duration::from_secs(2);
     loop {
         tokio::time::sleep(LINGER).await;
@@ -169,17 +170,17 @@ pub(crate) async fn retire(link: Arc<Link>) {
 
 struct State {
     address: Option<SocketAddr>,
-    /// Open links, the one to use first.
+    /// The open links. The first is the one to use.
     links: Vec<Arc<Link>>,
     dialing: bool,
     failures: u32,
     not_before: Option<Instant>,
 }
 
-/// What happened to a peer, for those who wait.
+/// The latest result of connecting to a peer, for callers that wait for a link.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcome {
-    /// Attempts that ended, and links that came in.
+    /// Number of attempts that ended, and links that came in.
     pub(crate) count: u64,
     pub(crate) failure: Option<MeshError>,
 }
@@ -207,7 +208,7 @@ pub(crate) enum Way {
     NoAddress,
 }
 
-/// One attempt.
+/// One attempt to connect.
 pub(crate) struct Dial {
     pub(crate) not_before: Option<Instant>,
 }
@@ -271,7 +272,7 @@ impl Peer {
         Way::Dial(Dial { not_before: state.not_before })
     }
 
-    /// A dial ended: with its link, or with what callers are told.
+    /// Records the end of a dial: its link, or the error for the callers.
     pub(crate) fn dialed(&self, result: Result<Arc<Link>, MeshError>) -> Option<Arc<Link>> {
         self.state().dialing = false;
         match result {
@@ -288,7 +289,7 @@ impl Peer {
         }
     }
 
-    /// Takes a new link in. Gives back one that is to be retired.
+    /// Adopts a new link. Returns a link that has to be retired, if any.
     pub(crate) fn adopt(&self, link: Arc<Link>) -> Option<Arc<Link>> {
         let mut state = self.state();
         state.links.retain(|link| link.is_open());
@@ -310,11 +311,12 @@ impl Peer {
         };
         drop(state);
         self.tell(None);
-        // The dialer closes what it dialed; the acceptor waits for that, or would cut a winner.
+        // Only the dialer closes the redundant link. The accepting side could close the link that the dialer
+        // has chosen to keep.
         loser.filter(|loser| loser.dialed_by_us)
     }
 
-    /// Whether `current` stays the link to use although `new` came.
+    /// Whether to keep using `current` now that `new` has been established.
     fn prefers(&self, current: &Link, new: &Link) -> bool {
         if current.standing != new.standing {
             return current.standing == Standing::Full;
@@ -333,7 +335,7 @@ impl Peer {
         });
     }
 
-    /// A new address: tried at once, and links to the old one are given back to be retired.
+    /// Sets a new address, which is tried immediately. Returns the links to the old one, to be retired.
     pub(crate) fn set_address(&self, address: Option<SocketAddr>) -> Vec<Arc<Link>> {
         let mut state = self.state();
         let before = std::mem::replace(&mut state.address, address);
@@ -342,7 +344,8 @@ impl Peer {
         }
         state.failures = 0;
         state.not_before = None;
-        // A peer that was never known may have come from another of its addresses: that link is good.
+        // If no address was known before, keep the links: the peer may have connected from another of its
+        // addresses.
         let (keep, left): (Vec<_>, Vec<_>) = match (before, address) {
             (Some(_), Some(new)) => {
                 state.links.drain(..).partition(|link| link.connection.remote_address() == new)

@@ -17,23 +17,24 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::{mesh::Shared, peer::CloseCode};
 
-/// A connection that owes a sign of life for this long is dead. More than twice the longest stall (2 s)
-/// after which a node still counts as alive.
+/// A connection counts as dead once a response has been outstanding for this long. It is more than twice the
+/// longest stall (2 s) after which a node still counts as alive.
 pub(crate) const IDLE: Duration = Duration::from_secs(5);
-/// A connection without use is kept for so long: partners in gossip meet more often.
+/// How long an unused connection stays open. Gossip partners use theirs more often than this.
 pub(crate) const REST: Duration = Duration::from_secs(300);
-/// On a connection in use somebody speaks at least so often: three times within [`IDLE`], so two may be lost.
+/// A connection in use carries a packet at least this often: three times within [`IDLE`], so two may be lost.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(1_500);
 const LOOK: Duration = Duration::from_millis(500);
-/// A look that comes later than this was held up by ourselves: nobody is blamed for that time.
+/// A check that runs later than this was delayed by our own process, so that time is not counted against any
+/// peer.
 const LATE: Duration = Duration::from_secs(1);
-/// No lane has this code: whoever gets it lets it fall, and QUIC has acknowledged it.
+/// The keepalive datagram. No channel has this code, so the receiver drops it after QUIC has acknowledged it.
 const PING: &[u8] = &[0];
 
-/// What has passed on a connection so far, in frames.
+/// The number of frames that have passed on a connection so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Passed {
-    /// Of those that call for an acknowledgement.
+    /// Sent frames that require an acknowledgement.
     sent: u64,
     received: u64,
 }
@@ -50,21 +51,21 @@ impl From<ConnectionStats> for Passed {
     }
 }
 
-/// What becomes of a connection.
+/// The decision about a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Good,
-    /// If it is in use.
+    /// Send a ping if the connection is in use.
     Ping,
     Dead,
 }
 
-/// What is remembered of a connection from look to look.
+/// A connection's state between checks.
 #[derive(Debug)]
 pub(crate) struct Pulse {
     passed: Passed,
     heard: Instant,
-    /// Since when an answer has been owed.
+    /// Since when a response has been outstanding.
     owing: Option<Instant>,
 }
 
@@ -73,7 +74,7 @@ impl Pulse {
         Self { passed: Passed { sent: 0, received: 0 }, heard: Instant::now(), owing: None }
     }
 
-    /// `lost`: time that we ourselves stood still.
+    /// `lost` is the time for which we ourselves stalled.
     fn look(&mut self, passed: Passed, now: Instant, lost: Duration) -> Verdict {
         self.heard += lost;
         self.owing = self.owing.map(|since| since + lost);
@@ -91,7 +92,7 @@ impl Pulse {
     }
 }
 
-/// Looks at all links until the mesh ends.
+/// Checks all links until the mesh ends.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -110,7 +111,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
             let verdict = link.pulse().look(link.connection.stats().into(), now, lost);
             match verdict {
                 Verdict::Good => {}
-                // Congested or just closed: the next look is near.
+                // Ignore a failure: if the link is congested or has just closed, the next check follows soon.
                 Verdict::Ping if link.is_in_use() => {
                     let _ = link.connection.send_datagram(Bytes::from_static(PING));
                 }

@@ -20,7 +20,8 @@ use crate::{
     transport::{MeshError, Transport},
 };
 
-/// Whether half of the certificate's life is over; or has not begun: it was made by a clock that was ahead.
+/// Whether half of the certificate's life is over, or its life has not begun because it was issued by a clock
+/// that was ahead.
 pub fn is_due(certificate: &Certificate, now: Timestamp) -> bool {
     if now < certificate.not_before {
         return true;
@@ -40,7 +41,7 @@ pub enum RenewError {
     BadReply { from: NodeId, why: String },
 }
 
-/// Asks the voters, one after the other, for a new certificate of the same key. The caller stores it and
+/// Requests a new certificate for the same key from the voters, one after the other. The caller stores it and
 /// hands it to [`crate::Mesh::reload`].
 pub async fn renew(
     transport: &dyn Transport,

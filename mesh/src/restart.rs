@@ -16,7 +16,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{identity::NodeKey, mesh::DATAGRAM_BYTES_MAX};
 
-/// Long enough that no two connections of a node share one (RFC 9000 asks for unpredictable ones).
+/// Length of a QUIC connection id. It is long enough that no two connections of a node get the same random id
+/// (RFC 9000 asks for unpredictable ones).
 const ID_BYTES: usize = 8;
 
 pub(crate) fn endpoint_config(key: &NodeKey) -> EndpointConfig {

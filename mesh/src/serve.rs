@@ -21,24 +21,26 @@ use crate::{
     wire::{self, Hello, Kind, PREAMBLE_BYTES, Preamble, WireError},
 };
 
-/// Handshakes in progress. Each costs two signatures (some 100 µs); a whole city reconnecting at once is
-/// served within a second, and a flood cannot take more than this.
+/// Maximum handshakes in progress. Each costs two signatures (some 100 µs); a whole city reconnecting at once
+/// is served within a second, and a flood cannot take more than this.
 const HANDSHAKES_MAX: usize = 256;
-/// From here on, who dials must first prove that packets reach the address it claims.
+/// With this many handshakes pending, a dialer must first prove that packets reach the address that it
+/// claims.
 const HANDSHAKES_UNPROVEN_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Strangers served at once: a rack of servers joining together.
+/// Maximum concurrent unauthenticated peers: a rack of servers joining together.
 const STRANGERS_MAX: usize = 64;
-/// Connections of users' programs at once: each costs a task and its windows.
+/// Maximum concurrent connections of API clients. Each costs a task and its flow control buffers.
 const CLIENTS_MAX: usize = 1024;
-/// Links with nodes of other cities: a few from each node of each partner.
+/// Maximum links with nodes of other cities: a few from each node of each partner.
 const CITIES_MAX: usize = 512;
-/// Beyond the caller's deadline, so that its own timer ends first and it knows a timeout from a break.
+/// Grace beyond the caller's deadline, so that the caller's own timer fires first and it can distinguish a
+/// timeout from a break.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
-/// A caller that opened a stream has this long to say what it wants.
+/// Time limit for a caller to send its request after opening a stream.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Takes connections in until the endpoint is closed.
+/// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept(shared: Arc<Shared>) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let guests = Arc::new(Guests {
@@ -49,7 +51,8 @@ pub(crate) async fn accept(shared: Arc<Shared>) {
     while let Some(incoming) = shared.endpoint.accept().await {
         let free = handshakes.available_permits();
         if HANDSHAKES_MAX - free >= HANDSHAKES_UNPROVEN_MAX && !incoming.remote_address_validated() {
-            // An error here means that this was an answer to a retry already; then it is validated.
+            // Ignore the error: it occurs only if the dialer has already answered a retry, which validates
+            // its address.
             let _ = incoming.retry();
             continue;
         }
@@ -61,7 +64,7 @@ pub(crate) async fn accept(shared: Arc<Shared>) {
     }
 }
 
-/// Room for those who are not members.
+/// Limits on connections of peers that are not members.
 struct Guests {
     strangers: Semaphore,
     clients: Semaphore,
@@ -94,11 +97,11 @@ async fn greet(
     }
 }
 
-/// One stream a client: requests of many callers share it, as answers do.
+/// Serves one stream per client, shared by the requests and responses of many callers.
 async fn client(shared: &Arc<Shared>, connection: &quinn::Connection) {
     let Ok(Ok(streams)) = timeout(OPENING_TIMEOUT, connection.accept_bi()).await else { return };
     shared.ports.service.client(duplex(streams, Arc::new(()))).await;
-    // What was said last has to arrive before the connection ends.
+    // The last data has to arrive before the connection ends.
     connection.close(CloseCode::Goodbye.number().into(), b"the session is over");
 }
 
@@ -139,7 +142,7 @@ async fn welcome(shared: &Arc<Shared>, link: Arc<Link>) {
     serve(shared.clone(), peer, link).await;
 }
 
-/// Serves a member's connection until it ends. Both ends of a connection do.
+/// Serves a member's connection until it ends. Both ends of a connection run this.
 pub(crate) async fn serve(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>) {
     tokio::join!(requests(&shared, &peer, &link), messages(&shared, &peer, &link), datagrams(&shared, &link));
 }
@@ -166,7 +169,7 @@ async fn request(shared: Arc<Shared>, peer: Arc<Peer>, link: Arc<Link>, mut stre
     let _ = streams.0.set_priority(preamble.lane.priority());
     match preamble.kind {
         Kind::Request => {
-            // Nobody would read an answer after the deadline.
+            // The caller would not read a response after the deadline.
             let answering = shared.ports.service.answer(link.peer, preamble.lane, body);
             let Ok(answer) = timeout(deadline, answering).await else { return give_up(streams) };
             let answer = wire::bounded_answer(preamble.lane, answer);
@@ -192,7 +195,7 @@ struct Opened {
     preamble: Preamble,
     body: Bytes,
     permit: OwnedSemaphorePermit,
-    /// The body's share of what the connection may hold.
+    /// The body's share of the connection's memory limit for requests.
     room: OwnedSemaphorePermit,
 }
 
@@ -225,7 +228,7 @@ async fn read_opening(
     Ok(Opened { preamble, body: body.into(), permit, room })
 }
 
-/// Which lanes are open for requests to whom.
+/// Checks whether a peer of this standing may send requests on the channel.
 fn allowed(standing: Standing, preamble: Preamble) -> Result<(), Refusal> {
     let forbidden = |why: &str| Err(Refusal::new(RefusalKind::Forbidden, why));
     match (preamble.lane, standing, preamble.kind) {
@@ -251,13 +254,14 @@ async fn reply(send: &mut quinn::SendStream, answer: Result<&[u8], &Refusal>) {
 }
 
 async fn refuse(mut streams: Streams, refusal: &Refusal) {
-    // The rest of what the caller would send is not wanted.
+    // Tell the caller to stop sending the rest of the request.
     let _ = streams.1.stop(0u32.into());
     reply(&mut streams.0, Err(refusal)).await;
     let _ = streams.0.finish();
 }
 
-/// Tells the caller that no answer comes; a stream that is merely dropped would look like an empty one.
+/// Resets the stream, to tell the caller that no response will come. A stream that is merely dropped would
+/// look like an empty response.
 fn give_up(mut streams: Streams) {
     // An error means that the caller is gone already.
     let _ = streams.0.reset(0u32.into());
@@ -268,7 +272,7 @@ async fn messages(shared: &Arc<Shared>, peer: &Arc<Peer>, link: &Arc<Link>) {
         if link.standing != Standing::Full {
             continue;
         }
-        // A stream that is dropped here is lost like any other message.
+        // Drop the stream if the peer is at its limit. Gossip tolerates lost messages.
         let Ok(permit) = peer.serving(Lane::Gossip).try_acquire_owned() else { continue };
         let (shared, from) = (shared.clone(), link.peer);
         let inner = shared.clone();
@@ -307,7 +311,7 @@ pub(crate) fn duplex<T: Send + Sync + 'static>(streams: Streams, held: Arc<T>) -
     }
 }
 
-/// A stream that keeps something alive.
+/// A stream that keeps a value, such as a permit, alive until the stream is dropped.
 struct Held<S, T> {
     stream: S,
     _held: Arc<T>,

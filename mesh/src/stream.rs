@@ -16,14 +16,14 @@ use crate::{
     tls::{self, Outsider, Standing},
 };
 
-/// Spoken with whoever keeps volumes.
+/// The protocol for connections to nodes that store volumes.
 const ALPN_VOLUME: &[u8] = b"scp-volume/1";
 
 fn refused(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why.to_string())
 }
 
-/// Makes a connection to a certain node a secret one.
+/// Establishes TLS on a connection to a given node.
 pub async fn connect(
     identity: &Identity,
     node: NodeId,
@@ -33,7 +33,7 @@ pub async fn connect(
     connect_over(identity, None, node, stream).await
 }
 
-/// The same over any stream.
+/// Like `connect`, over any stream.
 pub async fn connect_over<S: AsyncRead + AsyncWrite + Unpin>(
     identity: &Identity,
     members: Option<&Members>,
@@ -48,7 +48,7 @@ pub async fn connect_over<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(stream)
 }
 
-/// Takes a connection of a member, and says whose it is.
+/// Accepts a member's connection, and returns the member's identity.
 pub async fn accept(
     identity: &Identity,
     stream: TcpStream,
@@ -57,7 +57,7 @@ pub async fn accept(
     accept_over(identity, None, stream).await
 }
 
-/// The same over any stream.
+/// Like `accept`, over any stream.
 pub async fn accept_over<S: AsyncRead + AsyncWrite + Unpin>(
     identity: &Identity,
     members: Option<&Members>,

@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl Authority {
-    /// A CA with a new key, and the certificate (PEM) by which this one vouches for that key.
+    /// Creates a CA with a new key, and the cross-certificate (PEM) by which this CA vouches for that key.
     pub fn successor(&self, now: Timestamp) -> Result<(Self, String), AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
         let (names, (from, validity_ms)) = (self.names()?, lifetime(now));
@@ -32,7 +32,7 @@ impl Authority {
         Ok((Self::with_key(self.city(), names, key, from, validity_ms)?, cross))
     }
 
-    /// A certificate (PEM) of the same key that is valid only for these domains and servers.
+    /// Issues a certificate (PEM) for this CA's key that is restricted to these domains and servers.
     pub fn limited(
         &self,
         domains: &[String],
@@ -41,7 +41,8 @@ impl Authority {
     ) -> Result<String, AuthorityError> {
         let (key, (from, validity_ms)) = (self.issuer().key(), lifetime(now));
         let mut params = authority_params(self.names()?, key, from, validity_ms)?;
-        // Firefox refuses two certificates with one issuer and serial number.
+        // Derive the serial number from the domains, because Firefox refuses two certificates with the same
+        // issuer and serial number.
         params.serial_number = Some(serial(domains.join(",").as_bytes(), now));
         params.name_constraints = Some(constraints(domains, servers));
         Ok(signed(|| params.self_signed(key))?.pem())
@@ -53,7 +54,8 @@ impl Authority {
     }
 }
 
-/// Every name of a certificate must be permitted, and all have `localhost` and the loopback addresses.
+/// Builds the name constraints. They must permit every name in a node's certificate, so they include
+/// `localhost` and the loopback addresses.
 fn constraints(domains: &[String], servers: &[Subject]) -> NameConstraints {
     let names = servers
         .iter()
@@ -69,7 +71,8 @@ fn constraints(domains: &[String], servers: &[Subject]) -> NameConstraints {
         |address: IpAddr| CidrSubnet::from_addr_prefix(address, if address.is_ipv4() { 32 } else { 128 });
     let permitted =
         domains.iter().chain(&names).cloned().chain(["localhost".to_owned()]).map(GeneralSubtree::DnsName);
-    // A server may be named like a top-level domain, such as `cloud`.
+    // Exclude the names below a server's name, because a server may be named like a top-level domain, such as
+    // `cloud`.
     let below = names.iter().map(|name| format!(".{name}"));
     let is_needed = |suffix: &String| {
         domains.iter().chain(&names).any(|it| it.ends_with(suffix))

@@ -26,23 +26,23 @@ use crate::{
     transport::{MeshError, Refusal, RefusalKind, Service, StreamHandler, Transport},
 };
 
-/// Longer than anything here takes, on the busiest machine.
+/// Timeout of every wait, which is longer than anything here takes on the busiest machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The implementation under test.
 #[async_trait]
 pub trait Network: Send + Sync {
-    /// New nodes that can reach each other.
+    /// Creates nodes that can reach each other.
     async fn nodes(&self, services: Vec<Arc<Echo>>) -> Vec<Arc<dyn Transport>>;
-    /// The node stops without a word.
+    /// Stops the node without notice.
     async fn kill(&self, node: NodeId);
 }
 
-/// Answers with the request, but for a few words that ask for something else.
+/// Echoes the request, except for a few keywords that trigger other behaviour.
 pub struct Echo {
-    /// `wait` is answered when a permit is added.
+    /// A `wait` request is answered when a permit is added here.
     pub gate: Semaphore,
-    /// Requests `wait` that are being served, and the most there ever were.
+    /// The number of `wait` requests that are being served. The next field is its maximum so far.
     pub waiting: AtomicUsize,
     pub waiting_most: AtomicUsize,
 }
@@ -82,7 +82,7 @@ impl Service for Echo {
         }
         Ok(Box::new(move |mut stream| {
             Box::pin(async move {
-                // Says who it speaks with, then echoes until the other end has said all.
+                // Sends the peer's id, then echoes until the other end has finished.
                 let _ = stream.write_all(from.to_string().as_bytes()).await;
                 let _ = tokio::io::copy(&mut stream.reader, &mut stream.writer).await;
                 let _ = stream.shutdown().await;

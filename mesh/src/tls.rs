@@ -28,17 +28,17 @@ use crate::{
     members::{Known, Members},
 };
 
-/// Spoken between members.
+/// The protocol between members.
 pub(crate) const ALPN_MESH: &[u8] = b"scp-mesh/1";
-/// Spoken with users' programs: who they are is proven inside.
+/// The protocol with API clients, which authenticate inside it.
 pub(crate) const ALPN_CLIENT: &[u8] = b"scp-client/1";
-/// Spoken with nodes of other cities.
+/// The protocol with nodes of other cities.
 pub(crate) const ALPN_CITY: &[u8] = b"scp-city/1";
-/// Spoken with strangers.
+/// The protocol with unauthenticated peers.
 pub(crate) const ALPN_JOIN: &[u8] = b"scp-join/1";
 
 const NAME_SUFFIX: &str = ".node.scp.internal";
-/// The name that a joining server asks for: any node of the city will do.
+/// The name that a joining server requests: any node of the city will do.
 pub(crate) const ANY_NODE: &str = "any.node.scp.internal";
 
 /// The TLS name under which a node is dialed; it carries the expected id to the verifier.
@@ -50,11 +50,12 @@ pub(crate) fn server_name(node: NodeId) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Full,
-    /// The certificate is out of its time, but the state knows the key.
+    /// The member may only renew its certificate: that is outside its validity period, but the state knows
+    /// the key.
     RenewOnly,
 }
 
-/// Why someone with a proven key is not a member.
+/// Why a peer that has proved its key is not a member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Outsider {
     #[error("the certificate is of no use here: {0}")]
@@ -65,7 +66,7 @@ pub(crate) enum Outsider {
     Expired(NodeId),
 }
 
-/// Judges a proven key by its certificate, the city's authority, its members and the clock.
+/// Checks a proven key against its certificate, the city's CA, its members and the clock.
 pub(crate) fn judge(
     chain: &[CertificateDer<'_>],
     authority: &[u8],
@@ -80,7 +81,7 @@ pub(crate) fn judge(
     Ok((facts, standing))
 }
 
-/// Judges a certificate that is the authority's.
+/// Checks the membership of a peer whose certificate the city's CA issued.
 pub(crate) fn judge_membership(
     facts: &Certificate,
     members: Option<&Members>,
@@ -95,7 +96,7 @@ pub(crate) fn judge_membership(
     }
 }
 
-/// Checks possession of an ed25519 key, and of the expected one where the name tells which.
+/// Checks possession of an ed25519 key, and of the expected key if the name identifies one.
 #[derive(Debug)]
 struct ProvenKey;
 
@@ -105,7 +106,8 @@ fn proof(
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let key = Certificate::parse(certificate).map_err(bad_certificate)?.public_key;
-    // ring with the key that we parsed ourselves: no second parser may see another key in these bytes.
+    // Verify with ring and the key that we parsed ourselves, so that a second parser cannot read a different
+    // key from the same bytes.
     match UnparsedPublicKey::new(&ED25519, key.0).verify(message, signed.signature()) {
         Ok(()) if signed.scheme == SignatureScheme::ED25519 => Ok(HandshakeSignatureValid::assertion()),
         Ok(()) | Err(_) => Err(Error::InvalidCertificate(rustls::CertificateError::BadSignature)),
@@ -205,7 +207,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(default_provider())
 }
 
-/// The acceptor's side; speaks with members and strangers.
+/// Builds the accepting side's configuration, for both members and unauthenticated peers.
 pub(crate) fn server(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -214,7 +216,7 @@ pub(crate) fn server(
     QuicServerConfig::try_from(config).map_err(|error| Error::General(error.to_string()))
 }
 
-/// The acceptor's side, over whatever carries it.
+/// Builds the accepting side's TLS configuration, independent of the transport.
 pub(crate) fn acceptor(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -231,7 +233,7 @@ pub(crate) fn acceptor(
     Ok(config)
 }
 
-/// The dialer's side.
+/// The TLS configuration of the dialing side.
 pub(crate) fn client(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -241,7 +243,7 @@ pub(crate) fn client(
     QuicClientConfig::try_from(config).map_err(|error| Error::General(error.to_string()))
 }
 
-/// The dialer's side, over whatever carries it.
+/// Builds the dialling side's TLS configuration, independent of the transport.
 pub(crate) fn dialer(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

@@ -20,16 +20,16 @@ const FORMAT: u8 = 1;
 const BODY_BYTES: usize = 1 + 16 + 16 + 32;
 const CHECKSUM_BYTES: usize = 4;
 const TOKEN_BYTES: usize = BODY_BYTES + CHECKSUM_BYTES;
-/// Characters of the base32 text without dashes.
+/// Length of a token's base32 text without dashes.
 const TEXT_CHARACTERS: usize = (TOKEN_BYTES * 8).div_ceil(5);
 const GROUP: usize = 5;
 
-/// The secret part of a token. Shown by the token's text only.
+/// The secret part of a token. It appears only in the token's text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinSecret(pub [u8; 16]);
 
 impl JoinSecret {
-    /// What the state keeps of it.
+    /// The digest, which is all that the state stores of the secret.
     pub fn digest(&self) -> Digest {
         Digest(Sha256::digest(self.0).into())
     }
@@ -41,16 +41,16 @@ impl fmt::Debug for JoinSecret {
     }
 }
 
-/// Lets one server join one city, once.
+/// A token that lets one server join one city, once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
     pub id: JoinTokenId,
     pub secret: JoinSecret,
-    /// SHA-256 of the certificate of the city's authority.
+    /// SHA-256 of the city's CA certificate.
     pub authority: Digest,
 }
 
-/// Why a text is not a join token.
+/// Why a text is not a valid join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("a join token begins with SCP-; an operator makes one with: scpctl token create")]
@@ -66,14 +66,14 @@ pub enum TokenError {
 }
 
 impl JoinToken {
-    /// A new token with a random secret; `None` when the system gives no randomness.
+    /// Generates a token with a random secret. Returns `None` if the system provides no randomness.
     pub fn generate(id: JoinTokenId, authority: Digest) -> Option<Self> {
         let mut secret = [0; 16];
         SystemRandom::new().fill(&mut secret).ok()?;
         Some(Self { id, secret: JoinSecret(secret), authority })
     }
 
-    /// What the state keeps of the secret.
+    /// The digest, which is all that the state stores of the secret.
     pub fn secret_digest(&self) -> Digest {
         self.secret.digest()
     }

@@ -27,14 +27,14 @@ use crate::{
     lane::Lane,
 };
 
-/// What a node can say to others.
+/// A node's means of sending to other nodes.
 #[allow(clippy::too_many_arguments, reason = "async_trait's expansion carries the lint to the trait")]
 #[async_trait]
 pub trait Transport: Send + Sync + 'static {
-    /// Who we are.
+    /// This node's id.
     fn node(&self) -> NodeId;
 
-    /// Asks `peer` and waits for its answer, at most `timeout`, connecting included.
+    /// Sends a request to `peer` and waits for its response. `timeout` includes the time to connect.
     #[allow(
         clippy::too_many_arguments,
         reason = "each of a type of its own: a struct would be taken apart again"
@@ -47,15 +47,15 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<Bytes, MeshError>;
 
-    /// Opens bytes both ways on the bulk lane. `opening` says what for; the peer's [`Service::stream`]
-    /// accepts or refuses it before this returns.
+    /// Opens a bidirectional byte stream on the bulk channel. `opening` states its purpose; the peer's
+    /// [`Service::stream`] accepts or refuses it before this returns.
     async fn open(&self, peer: NodeId, opening: Bytes, timeout: Duration) -> Result<Duplex, MeshError>;
 
-    /// Sends a one-way message (lanes gossip and probe), best effort and without waiting for it. Where there
-    /// is no connection one is begun, and the message goes out when it is there soon.
+    /// Sends a one-way message (gossip and probe channels), best effort and without waiting. If there is no
+    /// connection, one is started, and the message is sent if that connects soon.
     fn send(&self, peer: NodeId, lane: Lane, message: Bytes) -> Result<(), MeshError>;
 
-    /// Where one-way messages of the lane arrive. There is one reader a lane: asking again ends the
+    /// The receiver of a channel's one-way messages. Each channel has one reader: calling this again ends the
     /// earlier receiver.
     fn inbox(&self, lane: Lane) -> mpsc::Receiver<(NodeId, Bytes)>;
 }
@@ -67,32 +67,32 @@ pub trait Transport: Send + Sync + 'static {
 ///   or the mesh ends. What must go on regardless belongs into a task of its own.
 #[async_trait]
 pub trait Service: Send + Sync + 'static {
-    /// A request of a member.
+    /// Handles a member's request.
     async fn answer(&self, from: NodeId, lane: Lane, request: Bytes) -> Result<Bytes, Refusal>;
 
-    /// A member opens a byte stream: refuse it, or give back what serves it.
+    /// Handles a byte stream that a member opens: rejects it, or returns its handler.
     async fn stream(&self, from: NodeId, opening: Bytes) -> Result<StreamHandler, Refusal>;
 
-    /// A user's program connected. Nothing is proven of it but that it holds the key it showed: what it may
-    /// is told by what it says first, and is judged by who serves it. The connection ends with this.
+    /// Handles an API client's connection. It has only proved that it holds the key that it presented; its
+    /// first message states its credentials, which the handler checks. The connection ends when this returns.
     async fn client(&self, duplex: Duplex) {
         drop(duplex);
     }
 
-    /// A node of another city connected, if its certificate is what it says: to be judged by the treaties before anything
-    /// is read. The link ends with this.
+    /// Handles a connection from a node that claims to be of another city. It must be checked against the
+    /// treaties before anything is read. The link ends when this returns.
     async fn city(&self, link: CityLink) {
         link.close("this node has no treaties");
     }
 
-    /// A stranger with a token wants to become a member. Clock, protocol and address were checked.
+    /// Handles a join request from a server with a token. Its clock, protocol and address have been checked.
     async fn join(&self, from: Stranger, request: JoinRequest) -> Result<JoinReply, JoinRefusal>;
 }
 
 /// Serves an accepted byte stream until it is done.
 pub type StreamHandler = Box<dyn FnOnce(Duplex) -> BoxFuture<'static, ()> + Send>;
 
-/// Bytes both ways. `shutdown` ends our direction; dropping it ends both.
+/// A bidirectional byte stream. `shutdown` ends the sending direction, and dropping it ends both.
 pub struct Duplex {
     pub reader: Box<dyn AsyncRead + Send + Unpin>,
     pub writer: Box<dyn AsyncWrite + Send + Unpin>,
@@ -135,7 +135,7 @@ impl std::fmt::Debug for Duplex {
     }
 }
 
-/// The peer heard us and says no.
+/// The peer received the request and refuses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{why}")]
 pub struct Refusal {
@@ -151,30 +151,30 @@ impl Refusal {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RefusalKind {
-    /// Too much in progress; the same request may succeed in a moment.
+    /// The node is overloaded. The same request may succeed in a moment.
     Busy,
-    /// Not at this node, or not now (it is not the leader, for one); another may answer.
+    /// This node cannot serve the request, or not now (for example, it is not the leader); another may.
     NotHere,
-    /// What the request is about does not exist.
+    /// The request's subject does not exist.
     NotFound,
-    /// The request makes no sense to this node; repeating it is of no use.
+    /// The node cannot interpret the request. Retrying does not help.
     Invalid,
-    /// The caller may not use this lane.
+    /// The caller may not use this channel.
     Forbidden,
     /// The node tried and failed.
     Failed,
 }
 
-/// Why a peer gave no answer.
+/// Why a peer gave no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MeshError {
-    /// No connection, and why not. Nothing was sent.
+    /// No connection could be made, for the given reason. Nothing was sent.
     #[error("{peer} cannot be reached: {why}")]
     Unreachable { peer: NodeId, why: String },
-    /// The request may have been carried out.
+    /// No response arrived in time. The request may have been executed.
     #[error("{peer} did not answer within {timeout_ms} ms")]
     Timeout { peer: NodeId, timeout_ms: u64 },
-    /// The connection broke while the request was in progress: it may have been carried out.
+    /// The connection broke while the request was in progress, so it may have been executed.
     #[error("the connection to {peer} broke: {why}")]
     Broken { peer: NodeId, why: String },
     #[error("{peer} refuses: {refusal}")]
@@ -183,26 +183,25 @@ pub enum MeshError {
         #[source]
         refusal: Refusal,
     },
-    /// Nothing was sent.
+    /// The message exceeds the channel's limit; nothing was sent.
     #[error("{length} bytes exceed the {limit} that one {lane:?} message may have")]
     TooLarge { lane: Lane, length: usize, limit: usize },
-    /// One of the two certificates has expired: only the renew lane is open until it is renewed.
+    /// One of the two certificates has expired. Only the renewal channel is open until it is renewed.
     #[error("the certificate between this node and {peer} has expired: it must be renewed first")]
     CertificateExpired { peer: NodeId },
-    /// This node or the peer is no member of the city (any more).
+    /// This node or the peer is not, or is no longer, a member of the city.
     #[error("{peer} and this node are not members of one city: {why}")]
     NotAMember { peer: NodeId, why: String },
-    /// As many requests as allowed are in progress to this peer. Nothing was sent.
+    /// The limit of concurrent requests to this peer is reached. Nothing was sent.
     #[error("too many requests to {peer} are in progress")]
     Busy { peer: NodeId },
-    /// Our own mesh was shut down.
+    /// This node's mesh was shut down.
     #[error("the mesh is shut down")]
     ShutDown,
 }
 
 impl MeshError {
-    /// Whether the request certainly was not carried out, so that even one without an id may be sent
-    /// elsewhere.
+    /// Whether the request certainly was not executed, so that even one without an id may be sent elsewhere.
     pub fn is_before_delivery(&self) -> bool {
         match self {
             Self::Unreachable { .. }

@@ -23,20 +23,20 @@ use crate::{
 
 /// Version of the frames between nodes.
 pub(crate) const VERSION: u16 = 1;
-/// A refusal is a sentence; a longer one is cut by its sender.
+/// Maximum size of a refusal's text. The sender truncates a longer one.
 const REFUSAL_BYTES_MAX: usize = 4 << 10;
-/// No caller waits longer, whatever it says: an hour-long request is a stream.
+/// Upper limit on any caller's deadline. An hour-long request belongs on a stream.
 pub(crate) const DEADLINE_MAX: Duration = Duration::from_secs(120);
-/// Capacity taken before the bytes are there, which costs no memory yet; more is taken as they arrive. A group of a
-/// thousand entries fits.
+/// Buffer capacity reserved before the bytes arrive, which uses no memory yet. It grows as more arrive. A
+/// batch of a thousand entries fits.
 const READ_AHEAD_BYTES: usize = 512 << 10;
 
-/// The acceptor's first words.
+/// The first message that the accepting side sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) protocol: u32,
     pub(crate) clock: Timestamp,
-    /// The dialer's certificate has expired: only the renew lane is open.
+    /// The dialler's certificate has expired, so only the renewal channel is open.
     pub(crate) renew_only: bool,
 }
 pub(crate) const HELLO_BYTES_MAX: usize = 64;
@@ -47,7 +47,7 @@ pub(crate) enum Kind {
     Stream,
 }
 
-/// What precedes a request's frame.
+/// The header that precedes a request's frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Preamble {
     pub(crate) lane: Lane,
@@ -130,7 +130,7 @@ pub(crate) async fn read_payload<R: AsyncRead + Unpin>(
     Ok(payload)
 }
 
-/// The bytes of an answer or a refusal.
+/// Encodes a response or a refusal.
 pub(crate) fn answer_bytes(answer: Result<&[u8], &Refusal>) -> Result<Vec<u8>, CodecError> {
     let (status, frame) = match answer {
         Ok(payload) => (0, scp_codec::frame(VERSION, payload)?),
@@ -146,7 +146,7 @@ pub(crate) fn answer_bytes(answer: Result<&[u8], &Refusal>) -> Result<Vec<u8>, C
     Ok(bytes)
 }
 
-/// Reads what [`answer_bytes`] made.
+/// Reads the output of [`answer_bytes`].
 pub(crate) async fn read_answer<R: AsyncRead + Unpin>(
     reader: &mut R,
     limit: usize,
@@ -162,7 +162,7 @@ pub(crate) async fn read_answer<R: AsyncRead + Unpin>(
     }
 }
 
-/// An answer larger than its lane allows becomes a refusal: the asker shall not guess.
+/// Replaces a response that exceeds its channel's limit with a refusal, so that the caller learns the cause.
 pub(crate) fn bounded_answer(
     lane: Lane,
     answer: Result<bytes::Bytes, Refusal>,

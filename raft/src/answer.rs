@@ -22,7 +22,7 @@ use crate::{
 type Snapshot = openraft::alias::SnapshotOf<Types, crate::snapshot::SnapshotFile>;
 
 impl Core {
-    /// Carries out a peer's request. Never fails: a refusal is an answer.
+    /// Executes a peer's request. Never fails: a refusal is a response.
     pub(crate) async fn answer(&self, from: NodeId, request: Request) -> Response {
         self.carry_out(from, request).await.unwrap_or_else(Response::Refused)
     }
@@ -34,7 +34,7 @@ impl Core {
         self.returning.admits(&request)?;
         match request {
             Request::Append(append) => self.append(append).await,
-            // Apart, since nearly all are appends: what these need would be copied with each of them.
+            // Box the rare requests: nearly all are appends, and each would otherwise copy the larger future.
             other => Box::pin(self.carry_out_seldom(from, other)).await,
         }
     }
@@ -59,7 +59,7 @@ impl Core {
                 let there = received
                     .map_err(|_| Refusal::Stopped)?
                     .map_err(|error| Refusal::Disk(error.to_string()))?;
-                // Nothing of it is here any more: start again.
+                // This node no longer has any part of the snapshot, so the sender restarts at offset 0.
                 Ok(Response::SnapshotAt(there.unwrap_or(0)))
             }
             Request::SnapshotInstall { leader, offer } => self.install(leader, offer).await,
@@ -75,7 +75,7 @@ impl Core {
         }
     }
 
-    /// This node's vote, and whether that is for a leader whose lease holds.
+    /// This node's vote, and whether it is for a leader whose lease is still valid.
     async fn current_vote(&self) -> Result<(Vote, bool), Refusal> {
         let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.server_state)).await;
         let (vote, role) = state.map_err(|_| Refusal::Stopped)?;
@@ -86,7 +86,8 @@ impl Core {
         Ok((vote, is_leased))
     }
 
-    /// Reports whether this node would vote for a candidate. openraft would apply its own, fixed lease.
+    /// Reports whether this node would vote for a candidate. Not left to openraft, which would apply its own
+    /// fixed lease.
     async fn pre_vote(&self, canvass: Canvass) -> Result<Response, Refusal> {
         let (vote, is_leased) = self.current_vote().await?;
         let last = self.log.last();
@@ -103,14 +104,14 @@ impl Core {
         let request = VoteRequest {
             vote: canvass.ballot.into(),
             last_log_id: canvass.last.map(LogId::from),
-            // This skips only openraft's fixed lease. It still compares the terms and the logs.
+            // This flag only bypasses openraft's fixed lease; openraft still compares the terms and the logs.
             leadership_transfer: true,
         };
         self.raft.vote(request).await.map(voted).map_err(|_| Refusal::Stopped)
     }
 
     async fn append(&self, append: Append) -> Result<Response, Refusal> {
-        // Heartbeats are taken whatever the disk says: they need none of it.
+        // Heartbeats are accepted whatever the disk's condition, because they do not need it.
         if !append.entries.is_empty() {
             self.takes_entries()?;
         }
@@ -131,7 +132,7 @@ impl Core {
         }))
     }
 
-    /// Snapshots are taken from the leader that this node follows, or a newer one.
+    /// Snapshots are accepted only from the leader that this node follows, or a newer one.
     fn follows(&self, leader: Ballot) -> Result<(), Refusal> {
         let known = self.raft.metrics().borrow_watched().vote;
         if Vote::from(leader) >= known {
@@ -161,7 +162,7 @@ impl Core {
     }
 }
 
-/// For whom the request claims to speak.
+/// The node that the request claims to come from.
 fn speaker(request: &Request) -> Option<NodeId> {
     match request {
         Request::Append(append) => Some(append.leader.candidate),

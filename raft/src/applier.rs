@@ -34,21 +34,22 @@ use crate::{
 
 /// Entries applied between two publications of the state.
 const BATCH_MAX: usize = 1024;
-/// Entries for which it is worth to go to another thread.
+/// Minimum number of entries for which switching to another thread pays off.
 const ASIDE_MIN: usize = 16;
 
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
-/// Cheap to clone; all clones are the same machine.
+/// Applies committed entries to the state machine. Cheap to clone; all clones share one state machine.
 #[derive(Clone)]
 pub(crate) struct Applier {
     machine: Arc<Mutex<Applied>>,
     snapshots: Arc<Snapshots>,
     worker: Worker,
-    /// Applies what nobody waits for; none: all is applied where openraft asks for it.
+    /// The thread that applies entries that no caller waits for. If `None`, all entries are applied where
+    /// openraft requests it.
     aside: Option<IdleThread>,
     applied: Arc<watch::Sender<Option<u64>>>,
-    /// Set when the group has gone on to what the machine does not know.
+    /// Set when the log has a format that this release's state machine cannot read.
     too_new: Arc<OnceLock<TooNew>>,
 }
 
@@ -56,7 +57,7 @@ struct Applied {
     machine: Box<dyn Machine>,
     last: Option<LogId>,
     membership: StoredMembership,
-    /// The log is being read again: nobody looks at the machine before that is done.
+    /// The log is being replayed, and nothing reads the state machine until that is done.
     replaying: bool,
 }
 
@@ -87,12 +88,12 @@ impl Applier {
         self.worker.clone()
     }
 
-    /// Why nothing more can be applied here, if that is so.
+    /// Why no more entries can be applied on this node: the log has a format that is too new.
     pub(crate) fn too_new(&self) -> Option<&TooNew> {
         self.too_new.get()
     }
 
-    /// Ends openraft, to which an error of its machine is the end.
+    /// Stops openraft by returning an error, because it treats any error of its state machine as fatal.
     fn stop(&self, too_new: TooNew) -> io::Error {
         io::Error::other(self.too_new.get_or_init(|| too_new).clone())
     }
@@ -129,7 +130,7 @@ impl Applier {
         let snapshots = self.snapshots.clone();
         let saved = self.worker.run(move || {
             match snapshots.current() {
-                // One that was asked for earlier but is older must not replace a newer one.
+                // An older snapshot that was requested earlier must not replace a newer one.
                 Some(current) if current.meta.last_log_id >= meta.last_log_id => Ok(current),
                 _ => snapshots.save(&meta, &*state),
             }
@@ -141,13 +142,13 @@ impl Applier {
         self.machine.lock().expect("a machine that panicked is not used again")
     }
 
-    /// The machine panicked over an entry: nothing can be applied here any more.
+    /// Whether the machine panicked on an entry, so that nothing can be applied here any more.
     pub(crate) fn has_panicked(&self) -> bool {
         self.machine.is_poisoned()
     }
 
-    /// From here on what is applied is shown only at the [end](Self::end_replay): a state that is shown is
-    /// shared, and each piece of it is copied at its next change.
+    /// Suspends publishing of the state until the [end](Self::end_replay) of the replay. This saves work: a
+    /// published state is shared, so each part of it must be copied at its next change.
     pub(crate) fn begin_replay(&self) {
         self.lock().replaying = true;
     }
@@ -158,7 +159,7 @@ impl Applier {
         self.show(applied);
     }
 
-    /// Shows what was applied: the state first, then that it is there.
+    /// Publishes the applied state first, and then notifies those who wait for it.
     fn show(&self, mut applied: MutexGuard<'_, Applied>) {
         if applied.replaying {
             return;
@@ -169,7 +170,7 @@ impl Applier {
         self.applied.send_replace(last.map(|last| last.index));
     }
 
-    /// Returns when everything that was handed over is applied.
+    /// Waits until all submitted entries are applied.
     pub(crate) async fn settled(&self) {
         self.aside(|_| ()).await;
     }
@@ -183,16 +184,16 @@ impl Applier {
         }
     }
 
-    /// Does something after what was handed over before: whoever takes the machine's lock while that is in progress
-    /// waits for a thread that yields to all others.
+    /// Runs `work` on the idle-priority thread, after all work submitted earlier. Taking the state machine's
+    /// lock directly could mean waiting for that thread, which yields to all others.
     async fn aside<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         let Some(aside) = &self.aside else { return work(self) };
         let applier = self.clone();
         aside.run(move || work(&applier)).await.expect("a machine that panicked is not used again")
     }
 
-    /// Applies a batch, up to the first entry that the machine does not know; answers go out after the new state is
-    /// published.
+    /// Applies a batch, up to the first entry whose format is too new. Responses are sent after the new state
+    /// is published.
     fn apply_here(&self, mut batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let mut answers: Vec<(ApplyResponder<Types>, Answer)> = Vec::new();
         let mut applied = self.lock();
@@ -251,7 +252,8 @@ impl RaftSnapshotBuilder<Types> for SyncBuilder {
     }
 }
 
-/// openraft wants builders to be `Sync`; a machine's snapshot need not be.
+/// Wraps a builder in a mutex, because openraft requires builders to be `Sync` and a state machine's snapshot
+/// need not be.
 pub(crate) struct SyncBuilder(Mutex<Builder>);
 
 fn snapshot(file: SnapshotFile) -> Snapshot {

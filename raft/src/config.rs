@@ -11,9 +11,9 @@ use scp_model::NodeId;
 
 /// The largest command. Batches, segments and frames are sized for it.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
-/// A snapshot that is written in less than a second is written as often as the configuration says.
+/// Snapshots below this size take less than a second to write, so they are taken as often as configured.
 const SNAPSHOT_LARGE_BYTES: u64 = 32 << 20;
-/// Bytes logged at most between two snapshots: all of them are in memory.
+/// Maximum bytes logged between two snapshots, because all of them are held in memory.
 const SNAPSHOT_DUE_BYTES_MAX: u64 = 256 << 20;
 /// How long openraft accepts a late vote or a late response to a heartbeat. Longer than every extended timeout.
 const RESPONSE_WAIT_MAX_MS: u64 = 10_000;
@@ -21,47 +21,49 @@ const RESPONSE_WAIT_MAX_MS: u64 = 10_000;
 #[derive(Debug, Clone)]
 pub struct Config {
     pub node: NodeId,
-    /// This node has voted or acknowledged entries before: it does not start without a log.
+    /// This node has voted or acknowledged entries before, so it does not start without a log.
     pub has_taken_part: bool,
-    /// The node's directory was copied from another place: its log may be older than what it has confirmed.
+    /// The node's directory was copied from another place, so its log may be older than what it has
+    /// acknowledged.
     pub is_copy: bool,
-    /// Whoever else voted is lost for good: this node goes on as the only voter, with the log that it has.
+    /// All other voters are permanently lost, so this node continues as the only voter, with its own log.
     pub goes_on_alone: bool,
-    /// The node speaks to nobody before [`Raft::release`](crate::Raft::release).
+    /// The node communicates with no peer before [`Raft::release`](crate::Raft::release).
     pub is_held: bool,
-    /// A leader says that it is there when somebody has answered nothing that was sent within this time. Half of the
-    /// lease: one that is lost is followed by others at once, and a leader may stand still for the rest of it.
+    /// A leader sends a heartbeat when a peer has acknowledged nothing that was sent within this time. It is
+    /// half of the lease: a lost heartbeat is repeated immediately, so a leader may stall for the other half.
     pub heartbeat: Duration,
-    /// Who has not answered a heartbeat by then is sent another.
+    /// A peer that has not answered a heartbeat within this time is sent another.
     pub heartbeat_timeout: Duration,
     pub election_timeout_min: Duration,
-    /// Also the lease within which followers refuse to vote for another.
+    /// This is also the lease during which followers refuse to vote for another node.
     pub election_timeout_max: Duration,
-    /// How long one call to a peer may take. Longer than a slow sync, shorter than a person's patience.
+    /// Timeout of one call to a peer. Longer than a slow sync, but short enough for a waiting user.
     pub call_timeout: Duration,
     /// How long a write waits for its quorum before its outcome is reported as unknown.
     pub write_timeout: Duration,
     /// How long a linearizable read waits for its leader, quorum and the local log.
     pub read_timeout: Duration,
-    /// Writes in progress at once. Beyond that they are refused: a queue would only add to their age.
+    /// Maximum number of concurrent writes. Further ones are refused, because a queue would only add to their
+    /// latency.
     pub writes_max: usize,
-    /// Bytes of one log segment. At least two are allocated at any time: the one written to and a spare, which
-    /// is the reserve that keeps elections and started writes going when the disk is full.
+    /// Size of one log segment. At least two are allocated at any time: the current one and a spare. The
+    /// spare is the reserve that lets elections and started writes finish when the disk is full.
     pub segment_bytes: u64,
-    /// A snapshot is taken when so many bytes were logged since the last one; or half of what that one has,
-    /// where that is more: see [`Config::snapshot_due`]. Also bounds what a start replays, and the entries
-    /// kept in memory.
+    /// A snapshot is taken when this many bytes were logged since the last one, or half of that snapshot's
+    /// size if that is more; see [`Config::snapshot_due`]. This also bounds what a start replays, and the
+    /// entries kept in memory.
     pub snapshot_log_bytes: u64,
     /// Bytes of log kept although a snapshot covers them, for followers that are a little behind.
     pub keep_log_bytes: u64,
-    /// Bytes of one chunk of a snapshot on its way to a peer.
+    /// Size of one chunk of a snapshot that is sent to a peer.
     pub chunk_bytes: usize,
     /// How often a full or failed disk is tried again.
     pub retry: Duration,
 }
 
 impl Config {
-    /// What production uses.
+    /// The production configuration.
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -85,18 +87,19 @@ impl Config {
         }
     }
 
-    /// Bytes of log that call for the snapshot after one of `bytes`. A snapshot writes all of the state: at a
-    /// fixed distance a large state would be written many times for each time its size is logged. Half of it,
-    /// since to replay an entry takes some three times as long as to read its record from a snapshot: a start
-    /// then takes at most two and a half times as long as the snapshot alone. Bounded, since entries are in
-    /// memory until a snapshot covers them.
+    /// The log size that triggers the next snapshot after one of `bytes`. A snapshot writes the entire state,
+    /// so at a fixed distance a large state would be written many times for each time its size is logged. The
+    /// threshold is half the snapshot's size, since replaying an entry takes some three times as long as
+    /// reading its record from a snapshot: a start then takes at most two and a half times as long as the
+    /// snapshot alone. It is bounded, since entries stay in memory until a snapshot covers them.
     pub(crate) fn snapshot_due(&self, bytes: u64) -> u64 {
         let is_large = bytes > SNAPSHOT_LARGE_BYTES;
         let due = if is_large { (bytes / 2).min(SNAPSHOT_DUE_BYTES_MAX) } else { 0 };
         due.max(self.snapshot_log_bytes)
     }
 
-    /// Who has heard no leader for so long has stood for election, or is not there.
+    /// The time after which a node that has heard from no leader must have started an election, unless it is
+    /// gone.
     pub(crate) fn patience_max(&self) -> Duration {
         self.election_timeout_max + self.election_timeout_max
     }
@@ -109,24 +112,26 @@ impl Config {
         let millis = |duration: Duration| duration.as_millis() as u64;
         openraft::Config {
             cluster_name: "scp".into(),
-            // openraft requires ascending values. They only limit waits: `ticks`, `lease` and `silence` keep the time.
+            // openraft requires these values to ascend. They only limit its waits; the actual timers are in
+            // `ticks`, `lease` and `silence`.
             heartbeat_interval: RESPONSE_WAIT_MAX_MS,
             election_timeout_min: RESPONSE_WAIT_MAX_MS + 1,
             election_timeout_max: RESPONSE_WAIT_MAX_MS + 2,
             install_snapshot_timeout: millis(self.call_timeout),
-            // Bytes bound a batch (see LogReader); this only bounds the bookkeeping.
+            // Batches are limited by bytes (see `LogReader`); this count only limits the bookkeeping.
             max_payload_entries: 1024,
             enable_tick: false,
             max_append_entries: Some(4096),
-            // A learner counts as caught up when it is so close behind.
+            // A learner counts as caught up when it is at most this far behind.
             replication_lag_threshold: 1000,
             // Snapshots are taken, and the log is purged, by bytes: see `keeper`.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX >> 1,
             backoff: "50ms 100ms 200ms ...500ms".into(),
-            // Whoever comes back with less than it confirmed is sent the rest; `returning` keeps it from voting meanwhile.
+            // Resend entries to a node that returns with a shorter log than it acknowledged. `returning`
+            // keeps it from voting meanwhile.
             allow_log_reversion: Some(true),
-            // A restarted leader has to be elected: its state may be behind what it once answered.
+            // A restarted leader has to be elected again: its state may be behind what it once acknowledged.
             enable_leader_restore: Some(false),
             ..Default::default()
         }

@@ -40,7 +40,7 @@ pub(crate) struct Core {
     config: Arc<Config>,
 }
 
-/// What outlives a core.
+/// The parts that survive when the `Core` is replaced after a disk failure.
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) config: Arc<Config>,
@@ -51,7 +51,8 @@ pub(crate) struct Parts {
 }
 
 impl Core {
-    /// Opens the log and starts openraft. `void_from`: what an earlier run could not sync.
+    /// Opens the log and starts openraft. `void_from` is the first record group that an earlier run could not
+    /// sync; it and all later groups are discarded.
     pub(crate) async fn open(parts: &Parts, void_from: Option<u64>) -> Result<Self, StartError> {
         let Parts { config, disk, network, applier, returning } = parts.clone();
         let segment_bytes = config.segment_bytes;
@@ -61,8 +62,8 @@ impl Core {
             tracing::warn!("an unfinished write was cut from the end of the log");
         }
         applier.settled().await;
-        // A quorum may commit what this node could not sync, and it was applied here. Then the machine
-        // is ahead of the log, and a snapshot has to take the place of what is missing.
+        // A quorum may have committed entries that this node applied but could not sync. The state machine is
+        // then ahead of the log, so a snapshot must cover the missing entries.
         if applier.last() > log.last() {
             applier.save_snapshot().await.map_err(|error| StartError::Core(error.to_string()))?;
         }
@@ -103,7 +104,8 @@ impl Core {
         Ok(Self { raft, log, applier, lease, silence, returning, config })
     }
 
-    /// Ends openraft, then the log. Returns the first group that is not known to be synced.
+    /// Stops openraft, then the log. Returns the number of the first record group that is not known to be
+    /// synced.
     pub(crate) async fn close(&self) -> Option<u64> {
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "openraft did not end in order");
@@ -125,8 +127,9 @@ impl Core {
         disk.or_else(|| self.log.is_overgrown().then(|| "no snapshot could be taken for too long".to_owned()))
     }
 
-    /// A follower takes entries into its reserve while three quarters of it last: the leader may have
-    /// sent them before it knew. The rest is for votes and a new leader's first entries.
+    /// Checks that the log can accept entries. On a full disk, a follower uses up to three quarters of its
+    /// spare segment, because the leader may have sent entries before it knew. The rest is for votes and a
+    /// new leader's first entries.
     pub(crate) fn takes_entries(&self) -> Result<(), Refusal> {
         self.used_up().map_or(Ok(()), |why| Err(Refusal::ReadOnly(why)))
     }
@@ -138,13 +141,13 @@ impl Core {
         full.map(ToString::to_string)
     }
 
-    /// Why the log here takes nothing more, not even what the others commit.
+    /// Why the local log accepts nothing more, not even entries that the others commit.
     pub(crate) fn stuck(&self) -> Option<String> {
         let failed = self.log.space().borrow().failed.as_ref().map(ToString::to_string);
         failed.or_else(|| self.used_up())
     }
 
-    /// On the leader, confirmed by a quorum: the index that a read must see.
+    /// On the leader, returns the index that a read must see, confirmed by a quorum.
     pub(crate) async fn read_index(&self) -> Result<u64, Refusal> {
         let policy = match scp_mutant::on("lease-without-margin") {
             true => ReadPolicy::LeaseRead,
@@ -159,15 +162,15 @@ impl Core {
         }
     }
 
-    /// On the leader: what must be applied to know all that was acknowledged anywhere so long ago, which is when a quorum
-    /// confirmed it last.
+    /// On the leader: the index that covers every write acknowledged when a quorum last confirmed the
+    /// leadership, and how long ago that was.
     pub(crate) fn last_confirmed(&self) -> Result<(u64, Duration), Refusal> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
             return Err(Refusal::NotLeader);
         }
-        // What the leader before committed is known to be committed with the first entry of its own.
+        // The previous leader's commits are known to be committed only with this leader's first own entry.
         let own = |id: &&LogId| id.committed_leader_id().term == metrics.current_term;
         let index = metrics.local_committed.as_ref().filter(own).map(|id| id.index);
         let confirmed = metrics.last_quorum_acked.as_ref().map(|at| (**at).elapsed());

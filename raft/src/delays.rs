@@ -12,11 +12,12 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 
-/// Long enough to bridge the pauses of a load that comes in bursts.
+/// Half-life of a recorded delay, long enough to bridge the pauses in a bursty load.
 const HALF_LIFE: Duration = Duration::from_secs(30);
-/// A longer delay counts as this one, which bounds every timeout.
+/// Longer delays are capped at this value, which bounds every timeout.
 const DELAY_MAX: Duration = Duration::from_secs(2);
-/// The most that delays add to a follower's lease, and so to the time until a dead leader is replaced.
+/// Maximum extension of a follower's lease for observed delays. It bounds the extra time until a dead leader
+/// is replaced.
 const LEASE_EXTENSION_MAX: Duration = Duration::from_secs(3);
 /// Elections without a winner double the timeout at most this many times: to about 3.5 s.
 const DOUBLINGS_MAX: u32 = 4;
@@ -45,7 +46,7 @@ struct Samples {
     round_trip: Peak,
 }
 
-/// A handle; clones share the samples.
+/// Recently observed delays, from which the timeouts are derived. Clones share the samples.
 #[derive(Clone, Default)]
 pub(crate) struct Delays(Arc<Mutex<Samples>>);
 

@@ -7,19 +7,19 @@ use crate::{disk::DiskError, log::LogError};
 /// Why a write was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// Nothing was written; ask the leader.
+    /// Nothing was written; retry at the leader.
     #[error("this node is not the leader")]
     NotLeader { leader: Option<NodeId> },
-    /// Nothing was written; this node's disk takes no more.
+    /// Nothing was written; this node's disk accepts no more data.
     #[error("this node is read-only: {why}")]
     ReadOnly { why: String },
     /// Nothing was written; too many writes are in progress. Retry after a pause.
     #[error("too many writes are in progress")]
     Overloaded,
-    /// Nothing was written.
+    /// Nothing was written; the command exceeds the size limit.
     #[error("a command of {bytes} bytes exceeds the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
-    /// It may or may not be committed later: repeat it with the same request id.
+    /// The write may or may not be committed later: retry it with the same request id.
     #[error("the outcome is unknown: {why}")]
     Unknown { why: String },
     #[error("this node's Raft is stopped")]
@@ -35,7 +35,7 @@ pub enum ReadError {
     Leader { leader: NodeId, why: String },
     #[error("no quorum confirmed this leader")]
     NoQuorum,
-    /// The log is known to be longer than what was applied here in time.
+    /// This node did not apply the log up to the needed index in time.
     #[error("this node is behind: applied {applied}, needed {needed}")]
     Behind { applied: u64, needed: u64 },
     #[error("this node's Raft is stopped")]
@@ -49,7 +49,7 @@ pub enum ChangeError {
     NotLeader { leader: Option<NodeId> },
     #[error("another change is in progress")]
     InProgress,
-    /// Voters are made of learners that have caught up; a group needs a voter.
+    /// Only learners that have caught up can become voters, and a group needs a voter.
     #[error("the change is not possible: {0}")]
     Impossible(String),
     #[error("the outcome is unknown: {0}")]
@@ -71,7 +71,8 @@ pub enum TransferError {
     Stopped,
 }
 
-/// The group has gone on to what only a newer program can read: this one can take no further part. Says what to do.
+/// The Raft group uses a format that only a newer release can read, so this node can no longer participate.
+/// The message says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TooNew(pub String);
@@ -89,7 +90,8 @@ pub enum StartError {
     Snapshot { file: String, why: String },
     #[error("this directory belongs to node {found}, not to {expected}")]
     Identity { found: NodeId, expected: NodeId },
-    /// Started without its log it would vote again where it has voted, and vouch for what it no longer has.
+    /// The node has lost its log. If it started, it could vote twice in one term, and be counted for entries
+    /// that it no longer has.
     #[error("node {0} has taken part in agreement, and its log is gone")]
     Forgotten(NodeId),
     #[error(transparent)]

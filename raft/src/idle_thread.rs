@@ -16,13 +16,14 @@ use tokio::time::timeout;
 
 use crate::worker::{Gone, Worker};
 
-/// How long work waits for a processor that is never idle.
+/// How long work may wait at idle priority on a busy machine before it runs at normal priority.
 const PATIENCE: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub(crate) struct IdleThread {
     worker: Worker,
-    /// The thread, once it yields to all others. Never, where it would not be allowed to stop doing so.
+    /// The thread's id, set once it runs at idle priority. Never set if the thread lacks the permission to
+    /// return to normal priority.
     yields: Arc<OnceLock<Pid>>,
 }
 
@@ -38,7 +39,7 @@ impl IdleThread {
         Ok(Self { worker: Worker::thread(name, begin)?, yields })
     }
 
-    /// Runs `work` after everything asked before it. It runs to its end even if the caller is dropped.
+    /// Runs `work` after everything submitted before it. It runs to its end even if the caller is dropped.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -47,7 +48,7 @@ impl IdleThread {
         if let Ok(done) = timeout(PATIENCE, &mut done).await {
             return done;
         }
-        // More than once: others' work, whose end makes the thread yield again, may be done first.
+        // Raise the priority repeatedly, because other callers' work may finish first, which lowers it again.
         loop {
             self.schedule(libc::SCHED_OTHER);
             if let Ok(done) = timeout(PATIENCE, &mut done).await {
@@ -64,7 +65,7 @@ impl IdleThread {
     }
 }
 
-/// Whether this thread may take a higher priority than it has: whoever may not would never leave `SCHED_IDLE` either
+/// Whether this thread may raise its priority. A thread that may not could never leave `SCHED_IDLE` either
 /// (sched(7)).
 fn may_hurry() -> bool {
     getpriority_process(None).is_ok_and(|nice| {
@@ -72,7 +73,7 @@ fn may_hurry() -> bool {
     })
 }
 
-/// Whether the thread now has that policy.
+/// Sets the thread's scheduling policy, and returns whether that succeeded.
 fn schedule(thread: Pid, policy: libc::c_int) -> bool {
     let parameters = libc::sched_param { sched_priority: 0 };
     // SAFETY: the call reads `parameters`, which outlives it, and no other memory of ours.

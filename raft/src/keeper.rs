@@ -49,11 +49,12 @@ use crate::{
     wire::{Request, Response},
 };
 
-/// openraft learns of a finished snapshot within moments; if not, the next one will do.
+/// How long to wait for openraft to notice a finished snapshot. That normally takes moments; otherwise the
+/// next snapshot will do.
 const SNAPSHOT_SEEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Between two publications of how far the log is, which changes with every entry. Who leads and who votes is
-/// published at once.
+/// Interval between two publications of the log position, which changes with every entry. The leader and the
+/// voters are published immediately.
 const PACE: Duration = Duration::from_millis(50);
 
 type Logs = openraft::alias::WatchReceiverOf<Types, RaftDataMetrics<Types>>;
@@ -90,7 +91,7 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
             }
             tokio::select! {
                 lasts = news(&core, &mut roles, &mut logs, &told) => {
-                    // openraft ends only when it is told to, or by a panic in one of its parts.
+                    // openraft stops only on request, or through a panic in one of its parts.
                     if !lasts && condition(&core) == Condition::Sound {
                         if !*stop.borrow() {
                             panicked(&inner);
@@ -114,8 +115,8 @@ pub(crate) async fn keep(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
     }
 }
 
-/// Ends when a status would say something else than what was `told`: of the group at once, of the log at the `PACE`
-/// at which it is looked at. False: openraft has ended.
+/// Waits until the status would differ from the last published one, `told`. Membership and leader changes
+/// return immediately; the log is polled every `PACE`. Returns false if openraft has stopped.
 async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> bool {
     loop {
         let next = Instant::now() + PACE;
@@ -137,8 +138,8 @@ async fn news(core: &Core, roles: &mut Roles, logs: &mut Logs, told: &Told) -> b
     }
 }
 
-/// What a status is made of. On a leader it changes with each answer of a peer; a status is recreated only when it
-/// would say something else.
+/// The inputs of the last published status. On a leader the metrics change with each peer response, so a
+/// status is rebuilt only if these inputs differ.
 struct Told {
     group: RaftServerMetrics<Types>,
     log: RaftDataMetrics<Types>,
@@ -154,7 +155,7 @@ impl Told {
         }
     }
 
-    /// A status that is made now would be another.
+    /// Whether a status built now would differ.
     fn is_old(&self, core: &Core) -> bool {
         let (roles, logs) = (core.raft.server_metrics(), core.raft.data_metrics());
         let (told, now) = (&self.log, logs.borrow_watched());
@@ -166,7 +167,7 @@ impl Told {
         !same || self.group != *roles.borrow_watched() || self.overgrown != core.log.is_overgrown()
     }
 
-    /// In our words.
+    /// Converts openraft's metrics into our status type.
     fn status(&self, inner: &Inner, core: &Core) -> Status {
         let Self { group, log, .. } = self;
         let membership = group.membership_config.membership();
@@ -180,7 +181,8 @@ impl Told {
                 ServerState::Leader => Role::Leader,
                 ServerState::Shutdown => Role::Stopped,
             },
-            // Whom it followed before it was started says nothing about now.
+            // Report no leader until this node listens to its peers, because the one that it followed before
+            // its restart may be outdated.
             leader: group.current_leader.filter(|_| core.returning.hears_others()),
             term: group.vote.leader_id.term,
             voters: membership.voter_ids().collect(),
@@ -202,7 +204,7 @@ fn panicked(inner: &Inner) {
 }
 
 async fn asked(stop: &mut watch::Receiver<bool>) {
-    // An error means that the node is gone: just as good a reason.
+    // An error means that the node is gone, which is just as good a reason to stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
@@ -210,13 +212,14 @@ async fn asked(stop: &mut watch::Receiver<bool>) {
 enum Condition {
     Sound,
     Failed(String),
-    /// The group has gone on to what the machine here does not know.
+    /// The Raft group uses a format that this release's state machine cannot read.
     TooNew(String),
     Panicked,
 }
 
 fn condition(core: &Core) -> Condition {
-    // openraft does not notice: it would lead on, and nothing would ever be applied again.
+    // Check for a panic here, because openraft does not notice it: it would keep leading while nothing is
+    // applied any more.
     if core.applier.has_panicked() {
         return Condition::Panicked;
     }
@@ -235,7 +238,7 @@ fn condition(core: &Core) -> Condition {
     }
 }
 
-/// Replaces a core whose disk failed, as soon as the disk lets it.
+/// Replaces a `Core` whose disk failed, as soon as the disk works again.
 async fn reopen(inner: &Arc<Inner>, core: &Core, why: &str) {
     tracing::error!(why, "the disk failed; Raft waits for it");
     inner.restarting(why);
@@ -254,7 +257,7 @@ async fn reopen(inner: &Arc<Inner>, core: &Core, why: &str) {
     }
 }
 
-/// A leader that takes no writes looks for a voter that does.
+/// Transfers leadership from a leader whose disk accepts no writes to a voter whose disk does.
 async fn hand_over(inner: &Arc<Inner>, core: &Core) {
     let status = status(inner, core);
     if status.read_only.is_none() || status.role != Role::Leader {
@@ -268,7 +271,7 @@ async fn hand_over(inner: &Arc<Inner>, core: &Core) {
             if core.transfer_to(voter).await.is_err() {
                 return;
             }
-            // It shows within an election timeout whether that worked; the next retry looks again.
+            // The transfer's outcome is known within an election timeout, so the next retry checks again.
             return;
         }
     }
@@ -282,18 +285,19 @@ fn compact_aside(inner: &Arc<Inner>, core: &Core, compacting: &Arc<AtomicBool>) 
     tokio::spawn(async move {
         if let Err(error) = compact(&inner, &core).await {
             tracing::warn!(%error, "no snapshot was taken; the log keeps growing");
-            // Full or failing: at the pace of retries, not of appends.
+            // The disk is full or failing, so wait at the pace of retries, not of appends.
             tokio::time::sleep(inner.parts.config.retry).await;
         }
         compacting.store(false, Ordering::Release);
     });
 }
 
-/// Takes a snapshot and purges what it covers, but for what stays for followers a little behind.
+/// Takes a snapshot and purges the entries that it covers, except those retained for slightly lagging
+/// followers.
 pub(crate) async fn compact(inner: &Inner, core: &Core) -> io::Result<()> {
     let Some(applied) = *core.applier.applied().borrow() else { return Ok(()) };
-    // What is too much waits to be committed: the same snapshot once more would change nothing, and call for
-    // the next. The entry after asks again.
+    // Nothing was applied since the last snapshot: the log has grown only by uncommitted entries. Another
+    // snapshot would change nothing and trigger the next, so wait for the next entry.
     if core.log.snapshot().is_some_and(|covered| covered >= applied) {
         return Ok(());
     }
@@ -313,12 +317,12 @@ pub(crate) async fn compact(inner: &Inner, core: &Core) -> io::Result<()> {
     Ok(())
 }
 
-/// What openraft and the log say now, in our words.
+/// The current status of openraft and the log, as our status type.
 pub(crate) fn status(inner: &Inner, core: &Core) -> Status {
     Told::now(core).status(inner, core)
 }
 
-/// openraft's instants in tokio's: the same clock, but the type keeps its inside to itself.
+/// Converts openraft's instants to tokio's. Both use the same clock, but openraft's type is opaque.
 pub(crate) struct Clock {
     theirs: TokioInstant,
     ours: Instant,

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 use crate::{config::Config, delays::Delays, log::record::Ballot};
 
-/// A longer gap between two messages of a leader was an outage, and predicts no further delays.
+/// A longer gap between two messages from a leader counts as an outage, and is not used to predict delays.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// A new leader within this time after a transfer request was planned.
+/// A leader change within this time after a transfer request counts as planned.
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
 /// The period over which elections are counted.
 const ELECTIONS_PERIOD: Duration = Duration::from_secs(600);
@@ -38,7 +38,7 @@ struct State {
     elections: VecDeque<Instant>,
 }
 
-/// A request of the leader in progress. Dropping it renews the lease.
+/// Guard for a request from the leader that is being handled. Dropping it renews the lease.
 pub(crate) struct Renewal<'a>(&'a Lease);
 
 impl Drop for Renewal<'_> {

@@ -18,7 +18,7 @@ use crate::{
     types::{LogId, Types},
 };
 
-/// Entries that a node may be behind and still become a voter.
+/// Maximum number of entries that a node may lag and still become a voter.
 const LAG_MAX: u64 = 1000;
 
 impl Raft {
@@ -33,9 +33,9 @@ impl Raft {
         changed(core.raft.add_learner(node, (), false).await)
     }
 
-    /// Makes exactly these learners and voters the voters, through one joint step; the voters left
-    /// out become learners. All of them must be caught up. When the leader fails half way,
-    /// [`Status::joint`] stays true: ask the next one for the same again.
+    /// Makes exactly these learners and voters the voters, through one joint step; the voters left out become
+    /// learners. All of them must be caught up. If the leader fails halfway, [`Status::joint`] stays true:
+    /// repeat the request at the next leader.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<u64, ChangeError> {
         let core = self.inner.core().ok_or(ChangeError::Stopped)?;
         let status = keeper::status(&self.inner, &core);
@@ -77,7 +77,8 @@ impl Raft {
     }
 }
 
-/// A change that a leader without a quorum appended could be committed much later, when it is outdated.
+/// Checks that the leader has a quorum. A membership change that is appended without one could be committed
+/// much later, when it is outdated.
 fn has_quorum(core: &Core) -> Result<(), ChangeError> {
     if core.silence.is_silent() { Err(ChangeError::NotLeader { leader: None }) } else { Ok(()) }
 }

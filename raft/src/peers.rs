@@ -38,9 +38,10 @@ use crate::{
 const CHUNK_ATTEMPTS: u32 = 5;
 /// Pause before a chunk is sent again.
 const CHUNK_PAUSE: Duration = Duration::from_millis(100);
-/// Installing a received snapshot: verify, sync and restore it, all of the state.
+/// Timeout for installing a received snapshot: verifying, syncing and restoring the entire state.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Repeats of one heartbeat that are in flight together. Only the first attempt waits for a slow response.
+/// Maximum number of repeats of one heartbeat that are in flight together. Only the first attempt waits for a
+/// slow response.
 const REPEATS_MAX: u32 = 3;
 /// The slowest link on which a follower still catches up: 4 Mbit/s.
 const LINK_BYTES_PER_MS_MIN: u64 = 500;
@@ -48,7 +49,7 @@ const LINK_BYTES_PER_MS_MIN: u64 = 500;
 type RpcError = RPCError<Types>;
 type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
-/// Makes clients.
+/// Creates a client for each peer.
 pub(crate) struct Peers {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) worker: Worker,
@@ -73,7 +74,7 @@ impl RaftNetworkFactory<Types> for Peers {
     }
 }
 
-/// Asks one peer.
+/// Sends requests to one peer.
 pub(crate) struct Client {
     peer: NodeId,
     network: Arc<dyn Network>,
@@ -81,7 +82,7 @@ pub(crate) struct Client {
     config: Arc<Config>,
     silence: Silence,
     delays: Delays,
-    /// When the first heartbeat was sent since the last answer to one.
+    /// When the first unanswered heartbeat was sent.
     unanswered_since: Option<Instant>,
 }
 
@@ -105,8 +106,9 @@ impl Client {
         Ok(response)
     }
 
-    /// Sends a heartbeat, and repeats it until a response arrives: neither a lost message nor a follower's slow sync may look
-    /// like the loss of the leader. A silent leader sends probes instead.
+    /// Sends a heartbeat, and repeats it until a response arrives, so that neither a lost message nor a
+    /// follower's slow sync looks like the loss of the leader. A leader that has lost its quorum sends probes
+    /// instead.
     async fn heartbeat(&mut self, request: &Request) -> Result<Response, RpcError> {
         let since = *self.unanswered_since.get_or_insert_with(Instant::now);
         let response = self.repeat(request, since).await?;
@@ -157,14 +159,14 @@ impl Client {
         self.exchange(request, self.call_timeout() + transfer).await
     }
 
-    /// Waits while this node is a silent leader.
+    /// Waits, at most for `limit`, while this node is a leader to which no quorum responds.
     async fn await_quorum(&self, limit: Duration) -> Result<(), RpcError> {
         let over = tokio::time::timeout(limit, self.silence.over()).await;
         Ok(over.map_err(|_| NetworkError::from_string("no quorum responds to this leader"))?)
     }
 
     fn unexpected(&self, response: Response) -> RpcError {
-        // A refusal is backed off from like an unreachable peer: asking again at once changes nothing.
+        // Back off from a refusal as from an unreachable peer: an immediate retry changes nothing.
         let why = match response {
             Response::Refused(why) => format!("node {}: {why}", self.peer),
             other => format!("node {} answered something else: {other:?}", self.peer),
@@ -182,7 +184,7 @@ impl Client {
         }
     }
 
-    /// Sends what the peer lacks of the snapshot, chunk by chunk, and has it installed.
+    /// Sends the peer the missing part of the snapshot, chunk by chunk, and has it installed.
     async fn send(&self, leader: Ballot, file: SnapshotFile) -> Result<SnapshotResponse<Types>, RpcError> {
         let offer = file.offer;
         let timeout = self.call_timeout();
@@ -201,7 +203,7 @@ impl Client {
                     at = there;
                     failures = 0;
                 }
-                // Lost, or the peer restarted and has to be offered it again: ask where it is.
+                // The chunk was lost, or the peer restarted and needs a new offer: query its position.
                 stalled => {
                     failures += 1;
                     if failures == CHUNK_ATTEMPTS {
@@ -225,13 +227,13 @@ impl Client {
     fn at(&self, answer: Response) -> Result<u64, RpcError> {
         match answer {
             Response::SnapshotAt(at) => Ok(at),
-            // It follows a newer leader: openraft hears of that by its heartbeats.
+            // The peer follows a newer leader; openraft learns of that through its heartbeats.
             other => Err(self.unexpected(other)),
         }
     }
 }
 
-/// One question to one peer.
+/// Sends one request to one peer.
 pub(crate) async fn ask(
     network: &dyn Network,
     peer: NodeId,
@@ -239,7 +241,7 @@ pub(crate) async fn ask(
     timeout: Duration,
 ) -> Result<Response, RpcError> {
     let bytes = encode_request(request).map_err(|error| NetworkError::new(&error))?;
-    // The port promises the timeout; this keeps it even if an implementation does not.
+    // The network promises the timeout; this enforces it even if an implementation does not.
     let answer = tokio::time::timeout(timeout, network.call(peer, bytes, timeout)).await;
     let answer = answer
         .map_err(|_| NetworkError::from_string(format!("node {peer} did not answer in {timeout:?}")))?
@@ -287,7 +289,7 @@ impl RaftNetworkV2<Types> for Client {
         self.canvass(Request::Vote(canvass(&rpc)), option.hard_ttl()).await
     }
 
-    /// The default would grant without asking anybody.
+    /// Overrides openraft's default, which would grant the pre-vote without contacting any peer.
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types>,

@@ -35,12 +35,12 @@ use crate::{
     writes::{self, Writes},
 };
 
-/// Whose directory this is.
+/// The file that records which node owns this directory.
 const IDENTITY: &str = "identity";
 /// Format of the identity file.
 const IDENTITY_VERSION: u16 = 1;
 
-/// What a node brings.
+/// The interfaces that a node supplies to Raft.
 pub struct Ports {
     pub machine: Box<dyn Machine>,
     pub network: Arc<dyn Network>,
@@ -51,7 +51,7 @@ pub struct Ports {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     pub index: u64,
-    /// What the machine answered.
+    /// The state machine's response.
     pub answer: Vec<u8>,
 }
 
@@ -70,7 +70,8 @@ pub(crate) struct Inner {
     status: watch::Sender<Status>,
     stop: watch::Sender<bool>,
     pub(crate) writes: Semaphore,
-    /// Bytes of commands in progress: a quarter of a segment, so that they fit the reserve.
+    /// Limits the bytes of commands in progress to a quarter of a segment, so that they fit in the spare
+    /// segment if the disk fills up.
     pub(crate) write_bytes: Semaphore,
 }
 
@@ -108,7 +109,7 @@ impl Inner {
         });
     }
 
-    /// `role`: stopped in order, or panicked.
+    /// Publishes the final status. `role` says whether Raft stopped gracefully or panicked.
     pub(crate) fn ended(&self, role: Role, why: &str) {
         *self.core.write().expect("no one panics while holding the core") = None;
         self.status.send_modify(|status| {
@@ -140,7 +141,7 @@ impl Raft {
         let returning = Arc::new(returning);
         let parts = Parts { config, disk: ports.disk, network: ports.network, applier, returning };
         let core = Core::open(&parts, None).await?;
-        // Once: who joins later votes, too.
+        // Apply `goes_on_alone` only once: nodes that join later vote too.
         let config = Config { goes_on_alone: false, ..Config::clone(&parts.config) };
         let parts = Parts { config: Arc::new(config), ..parts };
         let write_bytes = usize::try_from(parts.config.segment_bytes / 4).unwrap_or(Semaphore::MAX_PERMITS);
@@ -185,8 +186,8 @@ impl Raft {
         }
     }
 
-    /// Returns once everything that was acknowledged anywhere before the call is applied here: read
-    /// the machine's state after it. On every node; followers and learners ask the leader.
+    /// Returns once every write that was acknowledged anywhere before the call is applied here; read the
+    /// machine's state afterwards. Works on every node: followers and learners consult the leader.
     pub async fn linearizable(&self) -> Result<u64, ReadError> {
         if scp_mutant::on("read-without-asking") {
             return Ok(self.applied());
@@ -216,8 +217,8 @@ impl Raft {
         }
     }
 
-    /// As of when all that was acknowledged anywhere is applied here. Costs the leader an answer, and no round of messages
-    /// for each node that asks, as long as the others confirm it by themselves.
+    /// Returns an instant as of which all acknowledged writes are applied here. As long as the peers keep
+    /// confirming the leader, a call costs the leader one response instead of a round of messages.
     pub async fn caught_up(&self) -> Result<Instant, ReadError> {
         let (asked, config) = (Instant::now(), &self.inner.parts.config);
         match reads::last_confirmed(&self.inner).await {
@@ -229,7 +230,8 @@ impl Raft {
         }
     }
 
-    /// Ends when the entry that is `needed` is not in the log, and the log takes no more.
+    /// Returns once the entry `needed` can no longer arrive: it is not in the log, and the log accepts no
+    /// more entries.
     async fn out_of_reach(&self, needed: u64) {
         let Some(core) = self.inner.core() else { return };
         let mut space = core.log.space();
@@ -240,8 +242,8 @@ impl Raft {
         }
     }
 
-    /// Why this node's log takes nothing more, not even what the others commit. What is written through
-    /// another node then is not seen here.
+    /// Why this node's log accepts nothing more, not even entries that the others commit. Writes through
+    /// another node are then not visible here.
     pub fn stuck(&self) -> Option<String> {
         self.inner.core()?.stuck()
     }
@@ -252,7 +254,8 @@ impl Raft {
         confirmed.await.map_err(|_| ReadError::Stopped)?
     }
 
-    /// Term and index of the last entry of the log here: of two logs the one where it is greater has more.
+    /// Term and index of the last entry of the local log. Of two logs, the one with the greater value has
+    /// more.
     pub fn last_entry(&self) -> Option<(u64, u64)> {
         let last = self.inner.core()?.log.last()?;
         Some((last.committed_leader_id().term, last.index))
@@ -285,29 +288,30 @@ impl Raft {
         self.inner.status.subscribe()
     }
 
-    /// Lets a node that was started [held](Config::is_held) speak to the others.
+    /// Lets a node that was started [held](Config::is_held) communicate with the others.
     pub fn release(&self) {
         self.inner.parts.returning.release();
     }
 
-    /// Returns once this node takes part in agreement: its log is as complete as it was when it stopped.
+    /// Returns once this node participates in consensus, which is when its log is as complete as it was when
+    /// it stopped.
     pub async fn takes_part(&self) {
         let mut standing = self.inner.parts.returning.standing();
         // The sender lives as long as this handle.
         let _ = standing.wait_for(|standing| *standing == returning::Standing::TakesPart).await;
     }
 
-    /// Whether it does now.
+    /// Whether this node is participating now.
     pub fn is_taking_part(&self) -> bool {
         self.inner.parts.returning.takes_part()
     }
 
-    /// Nodes that came back with an old copy of their log lately, as far as this one was told.
+    /// Nodes that recently returned with an outdated log, as after a disk restore, as far as this node knows.
     pub fn old_copies(&self) -> Vec<OldCopy> {
         self.inner.parts.returning.old_copies()
     }
 
-    /// Answers a peer's request: what [`Network::call`] carries ends here.
+    /// Handles a peer's request. Everything that [`Network::call`] sends arrives here.
     pub async fn answer(&self, from: NodeId, request: Bytes) -> Bytes {
         let response = match (wire::decode_request(&request), self.inner.core()) {
             (Err(error), _) => Response::Refused(Refusal::Invalid(error.to_string())),
@@ -322,7 +326,7 @@ impl Raft {
         self.inner.core().map_or(0, |core| core.lease.recent_elections())
     }
 
-    /// Hands leadership to the voter that is furthest, and returns it once it leads.
+    /// Hands leadership to the most up-to-date voter, and returns it once it leads.
     pub async fn transfer_leadership(&self) -> Result<NodeId, TransferError> {
         let core = self.inner.core().ok_or(TransferError::Stopped)?;
         let status = keeper::status(&self.inner, &core);
@@ -356,7 +360,7 @@ impl Raft {
         Err(failure)
     }
 
-    /// Takes a snapshot now and drops the log that it covers, but for what is kept for followers.
+    /// Takes a snapshot now and drops the log that it covers, except what is kept for followers.
     pub async fn compact(&self) -> Result<(), DiskError> {
         let core = self.inner.core().ok_or_else(|| DiskError::Failed("Raft is stopped".into()))?;
         keeper::compact(&self.inner, &core).await.map_err(|error| DiskError::Failed(error.to_string()))
@@ -400,7 +404,8 @@ fn unknown(node: NodeId) -> Status {
     }
 }
 
-/// A directory is one node's for ever: another's votes and log would break what both promised.
+/// Checks that the directory belongs to this node. Using another node's votes and log would break Raft's
+/// guarantees for both nodes.
 pub(crate) fn check_identity(disk: &dyn Disk, expected: NodeId) -> Result<(), StartError> {
     let damaged = |why: String| StartError::Disk(DiskError::Failed(format!("{IDENTITY}: {why}")));
     let file = match disk.open(IDENTITY) {

@@ -18,14 +18,14 @@ use crate::{
     wire::{Refusal, Request, Response},
 };
 
-/// Reads waiting for a confirmation. Each is one waiting caller; beyond this they wait to wait.
+/// Maximum reads queued for a confirmation, one per caller. Further callers wait for room in the queue.
 const READS_MAX: usize = 16384;
-/// Pause before a read that found no leader asks again.
+/// Pause before a read that found no leader is retried.
 pub(crate) const READ_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) type Reads = mpsc::Sender<oneshot::Sender<Result<u64, ReadError>>>;
 
-/// Ends when the last handle is gone.
+/// Creates the queue, which ends when the last handle is dropped.
 pub(crate) fn queue() -> (Reads, mpsc::Receiver<oneshot::Sender<Result<u64, ReadError>>>) {
     mpsc::channel(READS_MAX)
 }
@@ -44,7 +44,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// One confirmation, here or by the leader.
+/// Obtains one read confirmation, locally or from the leader.
 async fn confirm(inner: &Arc<Inner>) -> Result<u64, ReadError> {
     let core = inner.core().ok_or(ReadError::Stopped)?;
     let node = inner.parts.config.node;
@@ -72,7 +72,7 @@ async fn confirm(inner: &Arc<Inner>) -> Result<u64, ReadError> {
     }
 }
 
-/// What must be applied here to know all that was acknowledged so long ago, if the leader can say so by itself.
+/// The index that covers all writes acknowledged a given time ago, if the leader can determine that locally.
 pub(crate) async fn last_confirmed(inner: &Inner) -> Option<(u64, Duration)> {
     let core = inner.core()?;
     let leader = core.raft.current_leader().await?;

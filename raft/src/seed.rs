@@ -18,8 +18,9 @@ use crate::{
     types::SnapshotMeta,
 };
 
-/// Prepares an empty directory, so that a node that [starts](crate::Raft::start) on it leads a group of itself alone, whose
-/// machine has `state` and whose next entry comes after `index`. Half of it is of no use: then begin with an empty one again.
+/// Prepares an empty directory so that a node that [starts](crate::Raft::start) on it leads a group of only
+/// itself, whose machine has `state` and whose next entry comes after `index`. A partly prepared directory is
+/// useless: start again with an empty one.
 pub async fn seed(
     config: &Config,
     disk: Arc<dyn Disk>,

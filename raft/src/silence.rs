@@ -23,7 +23,7 @@ use crate::{config::Config, delays::Delays, types::Types};
 
 type Metrics = openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 
-/// Tells a core's clients whether to be silent.
+/// Tells the peer clients whether this leader has lost its quorum, and must therefore send only probes.
 #[derive(Clone)]
 pub(crate) struct Silence {
     /// Set after openraft has started, which needs the clients first.
@@ -63,7 +63,7 @@ impl Silence {
             && !group.membership_config.membership().get_joint_config().iter().all(has_quorum)
     }
 
-    /// Returns when this node is not silent, or has stopped.
+    /// Waits until this node is no longer a leader without a quorum, or has stopped.
     pub(crate) async fn over(&self) {
         let Some(mut metrics) = self.metrics.get().cloned() else { return };
         let mut responses = self.responses.subscribe();

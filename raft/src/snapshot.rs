@@ -26,16 +26,16 @@ use crate::{
     types::{LogId, SnapshotMeta},
 };
 
-/// Format of snapshot files.
+/// Format version of snapshot files.
 const VERSION: u16 = 1;
 const CURRENT: &str = "snapshot";
 const NEW: &str = "snapshot.new";
 const INCOMING: &str = "snapshot.incoming";
-/// Bytes of state in one frame, at most.
+/// Maximum bytes of state in one frame.
 const BODY_BYTES: usize = 256 << 10;
-/// What has so many bytes is a frame as it is, and need not be copied into one.
+/// Writes of at least this size become a frame of their own, which avoids a copy.
 const WHOLE_BYTES_MIN: usize = 64 << 10;
-/// Limit of the head frame: the membership of some ten thousand nodes.
+/// Size limit of a snapshot's header frame, enough for the membership of some ten thousand nodes.
 const HEAD_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ struct Head {
     members: PlacedMembers,
 }
 
-/// What a peer is told before the bytes.
+/// The description of a snapshot that a peer gets before its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) last: Option<Position>,
@@ -76,7 +76,7 @@ impl SnapshotFile {
         Ok(bytes)
     }
 
-    /// The machine's state in it.
+    /// Reads the machine's state from the file.
     pub(crate) fn state(&self) -> io::Result<impl Read + use<>> {
         let mut frames = Frames { file: self.file.clone(), at: 0, end: self.offer.bytes };
         frames.next(HEAD_BYTES_MAX)?;
@@ -167,7 +167,7 @@ impl Read for State {
     }
 }
 
-/// Cuts what is written into frames.
+/// A writer that splits its input into frames.
 struct Body<'a> {
     file: &'a dyn DiskFile,
     at: u64,
@@ -184,7 +184,7 @@ impl Body<'_> {
         Body { file, at: 0, crc: 0, frame }
     }
 
-    /// Writes the frame, an empty one, too.
+    /// Writes the frame, even if it is empty.
     fn end_frame(&mut self) -> io::Result<()> {
         scp_codec::close_frame(VERSION, &mut self.frame).map_err(invalid)?;
         let frame = std::mem::take(&mut self.frame);
@@ -238,7 +238,8 @@ struct Incoming {
 }
 
 impl Snapshots {
-    /// Verifies the current snapshot. A damaged one is an error: the log it covers is gone.
+    /// Opens and verifies the current snapshot. Damage is an error, because the log entries that the snapshot
+    /// covers are gone.
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<Self, StartError> {
         disk.remove(NEW)?;
         disk.remove(INCOMING)?;
@@ -257,8 +258,8 @@ impl Snapshots {
         self.current.lock().expect("no one panics while holding it").clone()
     }
 
-    /// Writes a new snapshot and makes it current. It is not read again: that would tell of the kernel's
-    /// memory, not of the disk, and costs as much as writing.
+    /// Writes a new snapshot and makes it current. It is not read back: that would test the kernel's cache
+    /// rather than the disk, and costs as much as writing.
     pub(crate) fn save(&self, meta: &SnapshotMeta, state: &dyn MachineSnapshot) -> io::Result<SnapshotFile> {
         self.disk.remove(NEW)?;
         let file = self.disk.create(NEW, 0)?;
@@ -270,7 +271,7 @@ impl Snapshots {
         });
         let saved = written.and_then(|file| self.publish(NEW, file));
         if saved.is_err() {
-            // Its space is wanted, all the more when there was too little.
+            // Remove the partial file to free its space, especially if the disk was full.
             let _ = self.disk.remove(NEW);
         }
         saved
@@ -304,7 +305,7 @@ impl Snapshots {
         Ok(file)
     }
 
-    /// Makes `snapshot` current here. It is so already, or has just been received, or comes from
+    /// Makes `snapshot` the current one. It may already be current, have just been received, or come from
     /// another disk.
     pub(crate) fn adopt(&self, snapshot: &SnapshotFile) -> io::Result<SnapshotFile> {
         if let Some(current) = self.current().filter(|current| Arc::ptr_eq(&current.file, &snapshot.file)) {
@@ -327,7 +328,7 @@ impl Snapshots {
         self.publish(NEW, file)
     }
 
-    /// Where a peer may go on with what it offers: at 0, or where it stopped.
+    /// The offset at which a peer may continue its offered snapshot: 0, or where it stopped.
     pub(crate) fn offered(&self, offer: Offer) -> Result<u64, DiskError> {
         let mut incoming = self.incoming.lock().expect("no one panics while holding it");
         if let Some(incoming) = incoming.as_ref().filter(|incoming| incoming.offer == offer) {
@@ -335,13 +336,13 @@ impl Snapshots {
         }
         *incoming = None;
         self.disk.remove(INCOMING)?;
-        // Allocated whole: a full disk refuses the offer, not the last chunk.
+        // Allocate the entire file, so that a full disk refuses the offer and not the last chunk.
         let file = self.disk.create(INCOMING, offer.bytes)?;
         *incoming = Some(Incoming { offer, file, received: 0 });
         Ok(0)
     }
 
-    /// Takes a chunk when it is the next one; says from where on bytes are missing.
+    /// Accepts a chunk if it is the next one, and returns the offset from which bytes are missing.
     pub(crate) fn received(&self, offer: Offer, offset: u64, bytes: &[u8]) -> Result<Option<u64>, DiskError> {
         let mut incoming = self.incoming.lock().expect("no one panics while holding it");
         let Some(incoming) = incoming.as_mut().filter(|incoming| incoming.offer == offer) else {
@@ -354,7 +355,7 @@ impl Snapshots {
         Ok(Some(incoming.received))
     }
 
-    /// The offered snapshot, whole, synced and verified.
+    /// Returns the offered snapshot, complete, synced and verified.
     pub(crate) fn complete(&self, offer: Offer) -> io::Result<SnapshotFile> {
         let mut slot = self.incoming.lock().expect("no one panics while holding it");
         let Some(incoming) = slot.as_ref().filter(|incoming| incoming.offer == offer) else {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::NodeId;
 use tokio::time::Instant;
 
-/// Published whenever something in it changes.
+/// The node's Raft status, published whenever it changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub node: NodeId,
@@ -13,7 +13,7 @@ pub struct Status {
     /// The leader as this node knows it.
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// Voters of the membership in force; of both sets while a change is in progress. Empty: this node
+    /// The voters of the current membership; of both sets while a change is in progress. Empty if this node
     /// belongs to no group yet.
     pub voters: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
@@ -27,18 +27,18 @@ pub struct Status {
     pub applied: u64,
     /// Index of the last entry covered by this node's snapshot.
     pub snapshot: u64,
-    /// Why this node takes no writes: the disk is full or failing. It still answers reads.
+    /// Why this node accepts no writes: the disk is full or failing. It still serves reads.
     pub read_only: Option<String>,
-    /// On a leader: how far each other node is.
+    /// On a leader: the replication progress of each other node.
     pub peers: BTreeMap<NodeId, Peer>,
 }
 
-/// How far a peer's log is.
+/// A peer's replication progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Peer {
-    /// Highest index known to be in its log.
+    /// Highest index known to be in the peer's log.
     pub matched: Option<u64>,
-    /// When it had last answered when this was written: that alone is no change.
+    /// The peer's last response as of this status. A change of this field alone is not reported.
     pub acked_at: Option<Instant>,
 }
 
@@ -49,9 +49,9 @@ pub enum Role {
     Follower,
     Candidate,
     Leader,
-    /// Its disk failed; it is being started again.
+    /// The node's disk failed, and Raft is being restarted.
     Restarting,
     Stopped,
-    /// It ended by a mistake of ours, and does nothing more: the process has to be started again.
+    /// Raft has stopped because of a bug of ours, and does nothing more. The process has to be restarted.
     Panicked,
 }

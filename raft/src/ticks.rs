@@ -33,7 +33,7 @@ use crate::{
     types::{Types, Vote},
 };
 
-/// A node's part in its group, as far as timers depend on it.
+/// A node's role in its group, as far as timers depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
     Leader,
@@ -145,7 +145,8 @@ impl Timers {
         Ok(vote)
     }
 
-    /// A node that stalled has not read its leader's messages yet, and must not blame the leader.
+    /// Records that this node's own timer was late. A node that stalled has not read its leader's messages
+    /// yet, so it must not conclude that the leader has failed.
     fn record_lateness(&mut self, lateness: Duration) {
         self.delays.record_stall(lateness);
         self.is_postponed = !self.is_postponed && lateness > self.config.heartbeat;
@@ -161,7 +162,8 @@ impl Timers {
         let election_end = started_at.map(|at| at + self.delays.election(self.timeout, failed));
         match part {
             Part::Leader | Part::Passive => None,
-            // A leader that has made this node the only voter does not step down by itself.
+            // Start an election even though there is a leader, because a leader that has made this node the
+            // only voter does not step down by itself.
             Part::OnlyVoter if has_leader || self.voted_at.is_none() => Some(self.attempted_at),
             Part::OnlyVoter | Part::Voter => {
                 let lease_end = self.lease.end().filter(|_| has_leader);
@@ -178,7 +180,8 @@ impl Timers {
         }
         let leader = vote.leader_id.node_id;
         if vote.committed && leader != self.config.node {
-            // openraft starts no pre-vote during its own, longer lease. A transfer to another node only ends that lease.
+            // openraft starts no pre-vote during its own, longer lease. Simulating a transfer to another node
+            // ends that lease and has no other effect.
             let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await?;
         }
         (self.attempted_at, self.timeout) = (Instant::now(), self.config.random_election_timeout());
@@ -190,7 +193,7 @@ impl Timers {
 /// A leader's heartbeats.
 #[derive(Debug, Clone, Copy)]
 struct Pulse {
-    /// Before then nobody was led, so nobody could answer.
+    /// When leadership began. No peer could have responded before then.
     begun_at: Instant,
     beaten_at: Instant,
 }
@@ -201,7 +204,7 @@ impl Pulse {
         Self { begun_at: now, beaten_at: now }
     }
 
-    /// When the next one is due. Entries that were answered are as good as heartbeats.
+    /// When the next heartbeat is due. Acknowledged entries count as heartbeats.
     fn due(&self, metrics: &RaftMetrics<Types>, config: &Config) -> Instant {
         let answered = metrics.heartbeat.iter().flatten().filter(|(peer, _)| **peer != metrics.id);
         let now = Instant::now();
@@ -210,11 +213,11 @@ impl Pulse {
         due.min().unwrap_or(self.beaten_at + config.heartbeat)
     }
 
-    /// To a peer, by when that was sent which it answered last.
+    /// When a peer's next heartbeat is due, given when the last one that it answered was sent.
     fn due_to(&self, answered_at: Instant, config: &Config) -> Instant {
         match self.beaten_at.duration_since(answered_at) < config.patience_max() {
             true => (answered_at + config.heartbeat).max(self.beaten_at + config.heartbeat_timeout),
-            // Nothing is saved by haste any more.
+            // Sending sooner no longer helps.
             false => self.beaten_at + config.heartbeat,
         }
     }

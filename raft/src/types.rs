@@ -23,11 +23,11 @@ pub type Membership = openraft::Membership<NodeId, ()>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 
-/// What is replicated: bytes that only the machine understands.
+/// A replicated command: bytes that only the state machine understands.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Command(pub Bytes);
 
-/// What the machine answered.
+/// The state machine's response.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Answer(pub Vec<u8>);
 

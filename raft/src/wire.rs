@@ -17,22 +17,22 @@ use crate::{
 };
 
 pub(crate) const VERSION: u16 = 2;
-/// Most responses are a few numbers.
+/// Initial capacity for a response. Most are a few numbers.
 const RESPONSE_ROOM_BYTES: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request<B = Bytes> {
     Append(Append<B>),
     Vote(Canvass),
-    /// Would you vote for me? Nothing is promised.
+    /// Asks whether the peer would vote for the sender. Nothing is promised.
     PreVote(Canvass),
-    /// Take over as leader, once your log reaches `last`.
+    /// Asks the peer to take over as leader once its log reaches `last`.
     Transfer {
         leader: Ballot,
         to: scp_model::NodeId,
         last: Option<Position>,
     },
-    /// From where on do you need this snapshot?
+    /// Asks from which offset the peer needs this snapshot.
     SnapshotOffer {
         leader: Ballot,
         offer: Offer,
@@ -43,18 +43,21 @@ pub(crate) enum Request<B = Bytes> {
         offset: u64,
         bytes: B,
     },
-    /// All chunks are there: install it.
+    /// Asks the peer to install the snapshot, of which it has all chunks.
     SnapshotInstall {
         leader: Ballot,
         offer: Offer,
     },
-    /// Up to where must a read see the log now? For the leader.
+    /// Asks the leader for the index that a read must see now.
     ReadIndex,
-    /// Does your disk take writes? Asked by a leader whose own does not, before it hands over.
+    /// Asks whether the peer's disk accepts writes. Sent by a leader whose own disk does not, before it hands
+    /// over.
     Writable,
-    /// When did a quorum confirm you last, and what had been committed? For the leader, which asks nobody for it.
+    /// Asks the leader when a quorum last confirmed it, and what had been committed then. The leader answers
+    /// without contacting any peer.
     LastConfirmed,
-    /// I come back with a log up to `last`, though it once went up to `lost`. What do you remember of me?
+    /// Sent by a restarted node whose log ends at `last`, though it once reached `lost`. Requests what the
+    /// peer remembers about that node.
     Returned {
         last: Option<Position>,
         lost: Option<u64>,
@@ -69,12 +72,12 @@ pub(crate) struct Append<B = Bytes> {
     pub(crate) committed: Option<Position>,
 }
 
-/// Asking for a vote.
+/// A request for a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Canvass {
     pub(crate) ballot: Ballot,
     pub(crate) last: Option<Position>,
-    /// The leader wants this election: its lease does not stand in the way.
+    /// The leader has requested this election, so voters ignore its lease.
     pub(crate) transfer: bool,
 }
 
@@ -87,13 +90,13 @@ pub(crate) enum Response {
         last: Option<Position>,
     },
     Transfer(TransferAnswer),
-    /// Bytes of the snapshot that are there.
+    /// The number of snapshot bytes that the peer has.
     SnapshotAt(u64),
     SnapshotInstalled(Ballot),
     ReadIndex(u64),
     Writable,
     Refused(Refusal),
-    /// Everything acknowledged anywhere so long ago, or earlier, has an index up to this one.
+    /// Every write that was acknowledged anywhere this long ago, or earlier, has an index up to this one.
     LastConfirmed {
         index: u64,
         ago: Duration,
@@ -104,7 +107,7 @@ pub(crate) enum Response {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Appended {
     Success,
-    /// Only up to here.
+    /// Entries were appended only up to this position.
     Partial(Option<Position>),
     Conflict,
     HigherVote(Ballot),
@@ -117,7 +120,7 @@ pub(crate) enum TransferAnswer {
     LogBehind { expected: Option<Position>, actual: Option<Position> },
 }
 
-/// Why a request was not carried out. Nothing was changed.
+/// Why a request was refused. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("it is not the leader")]
@@ -128,7 +131,7 @@ pub(crate) enum Refusal {
     Stopped,
     #[error("it is read-only: {0}")]
     ReadOnly(String),
-    /// The caller speaks for another node, or not our language.
+    /// The caller claims to be another node, or does not speak this protocol.
     #[error("it refused the message: {0}")]
     Invalid(String),
     #[error("its disk failed: {0}")]
@@ -136,7 +139,7 @@ pub(crate) enum Refusal {
 }
 
 impl Request<&[u8]> {
-    /// The same with parts of the message that it was read from, instead of copies of them.
+    /// Converts the request to reference parts of the message that it was read from, instead of copies.
     fn within(self, message: &Bytes) -> Request {
         match self {
             Self::Append(Append { leader, previous, entries, committed }) => {
@@ -160,7 +163,7 @@ impl Request<&[u8]> {
 }
 
 impl Request {
-    /// Bytes that it takes when it is encoded, roughly.
+    /// The approximate encoded size, in bytes.
     fn room(&self) -> usize {
         const WORDS_BYTES: usize = 256;
         let content = match self {

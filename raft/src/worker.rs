@@ -4,7 +4,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::disk::Executor;
 
-/// Pieces of work waiting: snapshots and chunks of them, or one batch of entries. A handful.
+/// Maximum number of queued jobs. A job is a snapshot, one of its chunks, or a batch of entries, so there are
+/// only a handful.
 const QUEUE_MAX: usize = 64;
 
 type Work = Box<dyn FnOnce() + Send>;
@@ -34,7 +35,7 @@ impl Worker {
         Ok(Self { queue })
     }
 
-    /// A thread of its own, which first does `begin`.
+    /// Starts a dedicated thread, which first runs `begin`.
     pub(crate) fn thread(name: &str, begin: impl FnOnce() + Send + 'static) -> std::io::Result<Self> {
         let (queue, mut work) = mpsc::channel::<Work>(QUEUE_MAX);
         let run = move || {
@@ -47,7 +48,7 @@ impl Worker {
         Ok(Self { queue })
     }
 
-    /// Runs `work` after everything asked before it. It runs to its end even if the caller is dropped.
+    /// Runs `work` after everything submitted before it. It runs to its end even if the caller is dropped.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

@@ -30,16 +30,17 @@ use crate::{
     types::{Command, Types},
 };
 
-/// A new leader is known some milliseconds before it takes writes.
+/// Pause before writing to a new leader, which is known a few milliseconds before it accepts writes.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
 const LEADER_ATTEMPTS: u32 = 40;
-/// Groups in progress: one on the followers' disks, one on its way there. More would be smaller.
+/// Maximum number of command groups in flight: one being written by the followers, and one on its way to
+/// them. Allowing more would only make each group smaller.
 const GROUPS_MAX: usize = 2;
-/// Commands of which a group travels beside another: what a group costs, whatever is in it, is then a small
-/// part of it.
+/// Minimum number of commands for a group to be sent while another is in flight. The fixed cost of a group is
+/// then a small part of the total.
 const COMPANY: usize = 16;
 
-/// What became of one command.
+/// The outcome of one command.
 pub type Written = Result<Applied, WriteError>;
 
 /// Commands of one caller, which stay together and in order.
@@ -50,7 +51,7 @@ pub(crate) struct Waiting {
 
 pub(crate) type Writes = mpsc::Sender<Waiting>;
 
-/// Ends when the last handle is gone.
+/// Creates the queue, which ends when the last handle is dropped.
 pub(crate) fn queue(writes_max: usize) -> (Writes, mpsc::Receiver<Waiting>) {
     mpsc::channel(writes_max)
 }
@@ -62,8 +63,8 @@ impl Raft {
         written.pop().unwrap_or(Err(WriteError::Stopped))
     }
 
-    /// Replicates commands in this order and waits until all are applied here. Only on the leader. An
-    /// error as a whole means that none was written.
+    /// Replicates commands in this order and waits until all are applied here. Only on the leader. An outer
+    /// error means that none was written.
     pub async fn write_many(&self, commands: Vec<Bytes>) -> Result<Vec<Written>, WriteError> {
         let inner = &self.inner;
         let core = inner.core().ok_or(WriteError::Stopped)?;
@@ -94,23 +95,24 @@ fn unknown(count: usize, why: &str) -> Vec<Written> {
     (0..count).map(|_| Err(WriteError::Unknown { why: why.into() })).collect()
 }
 
-/// Hands group after group to the core.
+/// Collects waiting commands into groups, and submits each group to the `Core`.
 pub(crate) async fn serve(inner: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut next: Vec<Waiting> = Vec::new();
     let mut under_way = FuturesUnordered::new();
     let mut travelling = 0;
     loop {
-        // Those in progress are asked first: a group is handed over before the next one is made.
+        // Poll the groups in progress first, so that a group is handed over before the next one is formed.
         tokio::select! {
             biased;
             Some(commands) = under_way.next(), if !under_way.is_empty() => travelling -= commands,
             // Bounded by the commands that may be in progress at once.
             count = waiting.recv_many(&mut next, usize::MAX) => if count == 0 { break },
         }
-        // Who has been told that the outcome is unknown need not have it carried out any more.
+        // Drop commands whose callers have already been told that the outcome is unknown.
         next.retain(|waiting| !waiting.answer.is_closed());
         let commands: usize = next.iter().map(|waiting| waiting.commands.len()).sum();
-        // Callers that are answered together ask again together, though not at once: half of them are waited for.
+        // Callers that get their responses together send their next commands at about the same time, so wait
+        // for half of them before sending a second group.
         let room = if commands < COMPANY.max(travelling / 2) { 1 } else { GROUPS_MAX };
         if next.is_empty() || under_way.len() >= room {
             continue;
@@ -135,18 +137,18 @@ async fn within_time(inner: &Arc<Inner>, commands: Vec<Bytes>) -> Result<Vec<Wri
     written.unwrap_or_else(|_| Ok(unknown(count, "no quorum confirmed it in time")))
 }
 
-/// Hands each caller what became of its commands.
+/// Delivers to each caller the outcome of its commands.
 fn tell(group: Vec<Waiting>, written: Result<Vec<Written>, WriteError>) {
     let mut written = written.map(Vec::into_iter);
     for Waiting { commands, answer } in group {
         let own = written.as_mut().map(|written| written.by_ref().take(commands.len()).collect());
         let own = own.map_err(|error| error.clone());
-        // Whoever asked may have gone.
+        // The caller may have gone away.
         let _ = answer.send(own);
     }
 }
 
-/// Hands commands to the core, again while it begins to lead.
+/// Hands commands to the core, and retries while it is becoming the leader.
 async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result<Vec<Written>, WriteError> {
     for _ in 0..LEADER_ATTEMPTS {
         if core.silence.is_silent() {
@@ -156,7 +158,7 @@ async fn submit(inner: &Arc<Inner>, core: &Core, commands: Vec<Bytes>) -> Result
         let submitted = core.raft.client_write_many(commands.iter().cloned().map(Command)).await;
         let answers = submitted.map_err(|error| WriteError::Unknown { why: error.to_string() })?;
         let mut written: Vec<Written> = answers.map(outcome).collect().await;
-        // The core ended half way: nothing more comes.
+        // The core stopped halfway, so no more results will come.
         written.resize(commands.len(), Err(WriteError::Unknown { why: "agreement stopped".into() }));
         if !written.iter().all(|written| matches!(written, Err(WriteError::NotLeader { .. }))) {
             return Ok(written);

@@ -6,9 +6,10 @@ use scp_model::{Digest, Proposal, Timestamp};
 use scp_state::{State, audit::AuditNote};
 use serde::{Deserialize, Serialize};
 
-/// The service that fails while its node's audit files are changed.
+/// Name of the service that reports a failure while this node's audit files differ from the applied entries.
 pub const CHECK_SERVICE: &str = "audit-check";
-/// The service that fails while the audit log is about to lose entries before they expire.
+/// Name of the service that reports a failure while the size limit is about to remove audit entries before
+/// they expire.
 pub const RETENTION_SERVICE: &str = "audit-retention";
 
 /// An applied command, with the context that was recorded then.
@@ -18,7 +19,7 @@ pub struct AuditEntry {
     pub index: u64,
     pub proposal: Proposal,
     pub note: AuditNote,
-    /// The chain's hash after this entry.
+    /// Hash of the audit log's hash chain after this entry.
     pub hash: Digest,
 }
 
@@ -30,7 +31,8 @@ pub struct AuditSearch {
     pub since: Timestamp,
     pub most: usize,
     pub is_wanted: Arc<dyn Fn(&AuditEntry) -> bool + Send + Sync>,
-    /// The entries come from one pass that verifies all files against this state, and none is newer than the state.
+    /// If set, the search also verifies all audit files against this state, in the same pass, and returns no
+    /// entry newer than the state.
     pub verified_by: Option<Arc<State>>,
 }
 
@@ -65,11 +67,11 @@ pub struct AuditCheck {
     pub entries: u64,
     /// Index of the oldest entry that is kept.
     pub from: u64,
-    /// Index up to which the city's state vouches for the entries.
+    /// Index up to which the entries can be verified against the hash in the city's state.
     pub to: u64,
     /// Places where the files differ from what was applied, oldest first.
     pub changed: Vec<AuditFault>,
-    /// The entries that this node has missed: those after the first index and before the second.
+    /// Ranges of entries that this node lacks, as pairs of indexes. Both bounds are exclusive.
     pub missing: Vec<(u64, u64)>,
     /// Why no entries are being written at the moment.
     pub trouble: Option<String>,

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetTest {
-    /// A request with the same id, step and location polls the test that the first one started.
+    /// Identifies the test. A repeated request with the same id, step and location polls the running test
+    /// instead of starting another.
     pub id: RequestId,
     pub step: TargetTestStep,
     pub location: TargetLocation,
@@ -19,9 +20,10 @@ pub struct TargetTest {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetTestStep {
-    /// Writes nothing.
+    /// Examines the location without writing to it.
     Inspect,
-    /// Makes the location a target unless it is one, and tests a write. Refuses the target of an unrelated city.
+    /// Initialises the location as a backup target if necessary, and tests a write. Refuses a target that
+    /// belongs to an unrelated city.
     Prepare,
 }
 
@@ -29,7 +31,7 @@ pub enum TargetTestStep {
 pub struct TargetFindings {
     /// The location, completed with the host's keys if none were pinned.
     pub location: TargetLocation,
-    /// `None` if the location is not a target yet.
+    /// The target's identity; `None` if the location has not been initialised as a target yet.
     pub identity: Option<String>,
     pub protection: TargetProtection,
 }

@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::ByteStream;
 
-/// A folder that backups are to be written to.
+/// A request to prepare a folder for a schedule's backups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenFolder {
     pub folder: String,
     pub passphrase: Option<String>,
-    /// The new schedule, for which the key is wrapped.
+    /// The new backup schedule, for which the folder's key is wrapped.
     pub schedule: scp_model::keys::KeyName,
-    /// Servers on which the backups may not be, each with the reason.
+    /// Servers that must not store the backups, each with the reason.
     pub barred: Vec<(scp_model::NodeId, String)>,
 }
 

@@ -7,8 +7,8 @@ use scp_state::State;
 
 use crate::{LiveNode, disk_step_mib};
 
-/// Disk usage at which the trash is purged: between the first warning of `status`, and the point where guests
-/// pause.
+/// Disk usage, in percent, at which the trash is purged. It is above the first warning of `status`, and below
+/// the point where guests pause.
 const PURGE_PERCENT: u64 = 95;
 /// Maximum age of a measurement, in milliseconds. An older one may predate the last purge.
 const MEASURED_WITHIN_MS: u64 = 6_000;
@@ -33,7 +33,8 @@ pub fn nearly_full(state: &State, live: &BTreeMap<NodeId, LiveNode>) -> Vec<(Nod
     full
 }
 
-/// The free space is gossiped rounded down, so the highest amount that it can stand for counts.
+/// Returns the disk usage in percent. Gossip rounds free space down, so this assumes the most free space that
+/// the value can stand for.
 pub fn percent_full(free_mib: u64, all_mib: u64) -> u64 {
     let (rounded_off, all) = (disk_step_mib(free_mib) - 1, all_mib.max(1));
     100 - ((free_mib + rounded_off).min(all) * 100).div_ceil(all)

@@ -51,11 +51,12 @@ pub enum Nature {
     Counter,
 }
 
-/// How the values of several nodes for one step become one.
+/// How the values that several nodes recorded for the same time step are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Merge {
     Sum,
-    /// For objects that are on one node at a time. Two nodes have the same step when the object moved.
+    /// Averages the values. For objects that run on one node at a time: two nodes record the same step only
+    /// when the object moved.
     Mean,
     Max,
 }
@@ -64,7 +65,7 @@ enum Merge {
 pub struct Measure {
     /// The metric's name after the prefix `scp_KIND_`, also in Prometheus.
     pub name: &'static str,
-    /// `None` if Prometheus has the metric under another name.
+    /// Help text for Prometheus; `None` if the metric is exported under another name.
     pub help: Option<&'static str>,
     pub nature: Nature,
     merge: Merge,
@@ -128,7 +129,7 @@ pub fn measures(kind: HistoryKind) -> &'static [Measure] {
     }
 }
 
-/// A series: its name, its unit, its measure, and the measure by which that is divided.
+/// Defines a series: its name, its unit, its measure, and optionally the measure to divide by.
 type Series = (&'static str, HistoryUnit, &'static str, Option<&'static str>);
 
 fn series_of(kind: HistoryKind) -> &'static [Series] {
@@ -186,7 +187,7 @@ impl Merge {
     }
 }
 
-/// The series of `steps` steps, from the rows of each node.
+/// Merges the rows of all nodes into series of `steps` time steps.
 pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<HistorySeries> {
     let measures = measures(kind);
     let column = |name| measures.iter().position(|it| it.name == name).expect("a series names a measure");
@@ -195,7 +196,7 @@ pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<History
         let scale = if unit == HistoryUnit::Percent { 100.0 } else { 1.0 };
         let value = |step: usize| {
             let known = |row: &Row, column: usize| row.get(column).copied().flatten();
-            // Both sides of a ratio come from the same nodes.
+            // Use only nodes that have both the numerator and the denominator of a ratio.
             let rows =
                 nodes.iter().filter_map(|rows| rows.get(step)).filter(|row| known(row, measure).is_some());
             let of =

@@ -74,7 +74,7 @@ pub struct Agreement {
 /// A server whose disk is a copy of another server's, or an older copy of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerCopy {
-    /// The server returned with less of the city's log than it had acknowledged.
+    /// The server came back with a Raft log that lacks entries which it had acknowledged.
     Old {
         node: NodeId,
         /// Index up to which the server has the log.
@@ -91,7 +91,7 @@ pub enum ServerCopy {
 /// A node's latest report about itself, received by gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LiveNode {
-    /// Time since the last news from the node.
+    /// Milliseconds since gossip last brought an update from the node.
     pub heard_ms_ago: u64,
     pub software: Option<String>,
     /// Seconds since the node's `scpd` started.
@@ -130,8 +130,8 @@ pub struct CityQuestion {
 /// A disk that was prepared for volumes.
 pub type AddedDisk = (DiskId, DiskSeen);
 
-/// The granularity in which nodes report free disk space. Every node gossips each change, but the last
-/// gigabytes matter.
+/// The step to which a node rounds the free disk space that it reports. Coarse steps save gossip, since every
+/// change is sent; fine steps are needed for the last gigabytes.
 pub fn disk_step_mib(free_mib: u64) -> u64 {
     if free_mib < 4 << 10 { 64 } else { 1 << 10 }
 }
@@ -141,13 +141,13 @@ pub fn disk_step_mib(free_mib: u64) -> u64 {
 pub struct Standing {
     /// The server's current time.
     pub clock: Timestamp,
-    /// Time since the node last had all committed entries; `None` if it has not since its start.
+    /// Time since the node last had all committed entries; `None` if it has not caught up since it started.
     pub current_ms_ago: Option<u64>,
     /// Why the node accepts no changes: its disk is full or failing.
     pub read_only: Option<String>,
     /// Ops that keep failing on the node, with their latest errors.
     pub failing: Vec<Failing>,
-    /// Alerts that do not accept the node's warnings, with the reasons.
+    /// Alert addresses to which the node cannot deliver warnings, with the reasons.
     pub undelivered: BTreeMap<ResourceId, String>,
     /// libvirt-guests is set to start VMs when its server starts.
     pub starts_guests: bool,
@@ -168,15 +168,16 @@ pub struct CutLink {
     pub why: String,
 }
 
-/// The reason with which a city closes the link of a city that it has no treaty with. Other releases compare it.
+/// The reason that a city gives when it closes a link from a city without a treaty. Other releases compare
+/// this text, so it must not change.
 pub const NO_TREATY_HERE: &str = "there is no treaty with this city; one is needed on both sides";
 
-/// A node's status with regard to the city's secret.
+/// Whether a node has the city's secret, and can use its share of the secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyStanding {
     /// The city has a secret, and the node does not have it in memory.
     pub is_locked: bool,
-    /// Why the node cannot use its share, as an adjective.
+    /// Why the node cannot use its share of the secret, phrased as an adjective.
     pub share_fault: Option<String>,
 }
 
@@ -189,9 +190,9 @@ pub struct PoolTraffic {
     pub latency_sum_us: u64,
 }
 
-/// The service that fails while its node lacks the city's secret.
+/// Name of the service that reports a failure while this node lacks the city's secret.
 pub const UNLOCK_SERVICE: &str = "unlock";
-/// The service that fails while its node's mail queue is stuck.
+/// Name of the service that reports a failure while this node's mail queue is stuck.
 pub const MAIL_SERVICE: &str = "mail";
 
 /// A mail in a node's queue, without its addresses and content.
@@ -203,7 +204,7 @@ pub struct QueuedMail {
     pub error: Option<String>,
 }
 
-/// How a service of a node has done since `scpd` started.
+/// The health of one of a node's background services since `scpd` started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceHealth {
     pub name: String,
@@ -226,7 +227,7 @@ impl ServiceHealth {
 /// Whether a node answers this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Contact {
-    /// The node responded a moment ago. A node of an older release reports no standing.
+    /// The node responded a moment ago. Holds its status, which a node of an older release does not report.
     Answers(Option<Standing>),
     /// No contact since the given time; if `None`, since this node started.
     Silent(Option<Timestamp>),
@@ -275,7 +276,7 @@ pub enum ClusterError {
     VolumeBusy,
     #[error("too many requests are in progress")]
     Overloaded,
-    /// Nothing was written: some servers still run a release that could not read it.
+    /// Nothing was written, because some servers still run a release that could not read the change.
     #[error("this needs {needed} of the city, which is at {level}{}", because_of(behind))]
     LevelTooLow { needed: Level, level: Level, behind: Vec<String> },
     /// The data is not what it claims to be, such as an invalid image.
@@ -283,7 +284,7 @@ pub enum ClusterError {
     BadContent { code: &'static str, why: String },
     #[error("{why}")]
     NotFound { why: String },
-    /// A server refuses, and says who can fix that.
+    /// A server refused the request. `why` says who can fix the cause.
     #[error("{why}")]
     Refused { why: String },
     #[error("{why}")]
@@ -309,12 +310,13 @@ pub fn node_of(vm: &Vm) -> Result<NodeId, ClusterError> {
     })
 }
 
-/// The digests in an image's list of chunks, which [`Storage::image_piece`] returns.
+/// Parses an image's chunk list, as returned by [`Storage::image_piece`], into the chunks' digests.
 pub fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
     list.as_chunks().0.iter().map(|digest| Digest(*digest))
 }
 
-/// The file of an image or archive, which has `image.content.size_bytes`. Each chunk comes from a replica where it is intact.
+/// Streams the file of an image or archive, `image.content.size_bytes` in all. Each chunk is read from a
+/// replica that has it intact.
 pub async fn read_image(cluster: Arc<dyn Cluster>, image: &Image) -> Result<ByteStream, ClusterError> {
     let list = cluster.image_piece(image, image.content.manifest).await?;
     let (digests, image) = (chunks(&list).collect::<Vec<_>>(), Arc::new(image.clone()));

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 use scp_model::{Digest, ResourceId, VmId, app::InstanceKey};
 use serde::{Deserialize, Serialize};
 
-/// A probe fails after this time. The API can still answer its client afterwards.
+/// Timeout of a probe. It is short enough that the API can still answer its client afterwards.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The target of a node's probe.
@@ -26,15 +26,16 @@ pub enum Target {
     Share(ResourceId),
     /// The volume's iSCSI target is ready.
     IscsiTarget(ResourceId),
-    /// Checks which of these guests are not running.
+    /// Finds out which of these VMs are not running.
     Guests(BTreeSet<VmId>),
     /// The guest has written to its boot disk.
     GuestBoot(VmId),
-    /// Where a backup folder is stored.
+    /// Finds out on what kind of storage a backup folder is.
     Folder { path: String, repository: Digest },
     /// The node answers at a database's floating IP in an external network, and its tenant networks are in order.
     Entrance { external: ResourceId, address: Ipv4Addr },
-    /// The guest's agent answers. It freezes the guest's file systems for a moment, so it is only for test restores.
+    /// The guest agent answers. This probe briefly freezes the guest's file systems, so only test restores
+    /// use it.
     GuestAgent(VmId),
 }
 
@@ -43,18 +44,19 @@ pub struct HttpCheck {
     pub host: String,
     pub path: String,
     pub has_inner_tls: bool,
-    /// The lowest status that is a failure.
+    /// HTTP status codes from this one up count as failures.
     pub failure_status_min: u16,
 }
 
-/// How recent the outcomes have to be.
+/// How recent a probe's result must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Recency {
     /// For `--wait`: the probe starts after the request, and the reply waits for its end.
     Now,
-    /// For `status`.
+    /// A result that is seconds old suffices. For `status`.
     Seconds,
-    /// For alerts and metrics, which poll for ever and must cost an idle city little.
+    /// A result that is a minute old suffices. For alerts and metrics, which poll continuously and must cost
+    /// an idle city little.
     Minute,
 }
 
@@ -72,7 +74,7 @@ impl Recency {
 pub enum Outcome {
     Passed,
     Failed(String),
-    /// There is no evidence either way.
+    /// The probe could not determine whether the target works.
     Unknown(String),
     /// The node's release has no probes.
     Unsupported,

@@ -41,12 +41,13 @@ use crate::{
 pub const VERSION: u16 = 1;
 /// The timeout for a request that a node answers from memory or from one file.
 pub const QUICK: Duration = Duration::from_secs(10);
-/// The timeout for a request that reads or writes gigabytes. The API can still answer its client afterwards.
+/// Timeout for a request that reads or writes gigabytes. It is short enough that the API can still answer its
+/// client afterwards.
 pub const SLOW: Duration = Duration::from_secs(25);
 
 /// A request, and the type of its reply.
 pub trait Request: Send + Sync {
-    /// The enum of the list that declares it.
+    /// The enum that has this request as a variant.
     type List: From<Self> + Serialize
     where
         Self: Sized;
@@ -133,11 +134,11 @@ macro_rules! requests {
 requests! {
     /// A request from the API to a node.
     pub enum NodeRequest {
-        /// The end of a VM's console log. It survives the guest's crash.
+        /// Returns the end of a VM's console log, which is still available after the guest has crashed.
         [3] GetConsoleLog { vm: VmId, bytes_max: u64 } -> Vec<u8>;
         /// A VM's usage.
         [4] GetVmStats { vm: VmId } -> VmStats;
-        /// The end of the log of the node's member of a database.
+        /// Returns the end of the log of the database member on this node.
         [8] GetDatabaseLog { database: ResourceId, bytes_max: u64 } -> Vec<u8>;
         /// Returns the current activity of the node's member of a database.
         [9] GetDatabaseActivity { database: ResourceId } -> Activity;
@@ -147,18 +148,18 @@ requests! {
         [17] CheckAudit {} -> AuditCheck;
         /// The server's disks, with what is on them.
         [20] ListDevices {} -> Result<Vec<Device>, String>;
-        /// Formats an unused disk for volumes. A disk that holds volumes keeps its own id.
+        /// Formats an unused disk for volumes. A disk that already holds volumes keeps its existing id.
         [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
-        /// The node's lines of the log of an application or a load balancer.
+        /// Returns the log lines that the node has for an application or a load balancer.
         [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;
         /// Whether a backend passes the health check of the node's router; `None` if the router does not know
         /// it.
         [31] GetBackendHealth { pool: String, backend: String } -> Option<bool>;
         /// Reads a certificate chain and its key, and lists the host names that it is valid for.
         [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), String>;
-        /// What the node has recorded of an object, from the step with the number `first` on.
+        /// Returns the node's metrics history for an object, starting at time step `first`.
         [40] GetHistory { object: Object, range: HistoryRange, first: u64 } -> Vec<Row>;
-        /// The node's last sample for the history.
+        /// Returns the node's latest sample for the metrics history.
         [41] GetReadings {} -> Vec<(Object, Reading)>;
         /// Logs in to a LUN, or creates or grows a logical volume, and continues as `FormatDisk` does.
         [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
@@ -168,22 +169,26 @@ requests! {
         [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
         /// Sends real requests to services on the node, and returns an outcome for each target.
         [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
-        /// Starts the node's part in a shutdown of the city, unless it has started. The server powers off within this time.
+        /// Starts the node's part in a shutdown of the city, unless it has already started. The server powers
+        /// off within `within_ms`.
         [80] ShutDown { within_ms: u64 } -> Result<(), String>;
         /// The time of the oldest entry in the node's audit log.
         [81] GetOldestAuditTime {} -> Option<scp_model::Timestamp>;
         /// A value that changes when the server boots, and not when only `scpd` restarts.
         [83] GetBootId {} -> Result<String, String>;
-        /// Like `Reboot`, but does nothing if the server has booted since it reported this id.
+        /// Like `Reboot`, but does nothing if the server has rebooted since it reported `boot_id`, so a retry
+        /// is safe.
         [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), String>;
         /// Whether the node has the city's current secret in memory, and its share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
-        /// Creates a new CA, and has the voters store its key. The reply is the command that puts it in force.
+        /// Creates a new CA, and has the voters store its key. The reply is the command that activates the
+        /// new CA.
         [120] PrepareAuthority { stolen: Option<NodeId> } -> Result<ReplaceAuthority, String>;
-        /// The CA (PEM) of the node's certificates for the mesh and for HTTPS; `None` if they have different
-        /// CAs.
+        /// Returns the CA (PEM) that issued the node's mesh and HTTPS certificates; `None` if different CAs
+        /// issued the two.
         [121] GetAuthorityInUse {} -> Option<String>;
-        /// A certificate (PEM) of the CA for HTTPS that is valid only for these domains and for the city's servers.
+        /// Returns a certificate (PEM) of the HTTPS CA that is restricted to these domains and the city's
+        /// servers.
         [122] LimitAuthority { domains: Vec<String> } -> Result<String, String>;
         /// The length of the node's mail queue, and its first mails.
         [176] GetMailQueue {} -> (u64, Vec<crate::QueuedMail>);

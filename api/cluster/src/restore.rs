@@ -19,16 +19,18 @@ use scp_model::{
 
 use crate::ByteStream;
 
-/// Offsets and the bytes there, in ascending order. The gaps are zeros.
+/// A stream of `(offset, data)` pairs, in ascending order. Gaps between them read as zeros.
 pub type Extents = BoxStream<'static, io::Result<(u64, Bytes)>>;
 
 #[async_trait]
 pub trait Restores: std::fmt::Debug + Send + Sync + 'static {
-    /// Starts restic, which runs until the reader, its backups and their streams are dropped.
+    /// Starts restic for a repository. It runs until the reader, and all backups and streams opened from it,
+    /// are dropped.
     async fn connect(&self, repository: &RepositoryKey) -> io::Result<Arc<dyn BackupReader>>;
-    /// The data of a volume in a vault's generation, from `cursor` on.
+    /// Streams a volume's data from a backup generation in a partner city's vault, starting at `cursor`.
     async fn read_vault(&self, volume: &VaultVolume, cursor: u64) -> io::Result<Extents>;
-    /// Connects to the head of a [fill](scp_model::fill) on this node.
+    /// Opens a volume for a [fill](scp_model::fill), which writes a backup into it, through the volume's head
+    /// on this node.
     async fn write_volume(&self, volume: ResourceId, head: Epoch) -> io::Result<Box<dyn VolumeSink>>;
 }
 
@@ -44,19 +46,20 @@ pub struct VolumeSize {
     pub data_bytes: u64,
 }
 
-/// One snapshot. Volumes have the ids that they had in the backup.
+/// One opened backup snapshot. Volumes are addressed by the ids that they had when the backup was made.
 #[async_trait]
 pub trait OpenBackup: Send + Sync {
-    /// Returns `None` if the backup has no such file.
+    /// Returns the size of a file, or `None` if the backup has no such file.
     fn file_bytes(&self, path: &str) -> Option<u64>;
     fn file(&self, path: &str) -> io::Result<ByteStream>;
     fn volumes(&self) -> BTreeMap<ResourceId, VolumeSize>;
-    /// The data from `cursor` on, and the amount of data before it.
+    /// Returns the amount of the volume's data before `cursor`, and a stream of the data from there on.
     fn volume(&self, volume: ResourceId, cursor: u64) -> io::Result<(u64, Extents)>;
     /// The UEFI variables and the TPM state, for the VM with this key.
     async fn firmware(&self, vm: KeyName) -> io::Result<FirmwareStores>;
     fn database(&self) -> io::Result<DatabaseDescription>;
-    /// Stores the files that restore a database to a moment on this node, unless it has them. `counted` wraps each download.
+    /// Downloads to this node the files needed to restore a database to a point in time, unless they are
+    /// already here. `counted` wraps each download.
     async fn fetch_database(
         &self,
         files: KeyName,
@@ -65,8 +68,8 @@ pub trait OpenBackup: Send + Sync {
     ) -> io::Result<FetchedFiles>;
 }
 
-/// A writer into a volume. Fails with `ConnectionAborted` or `TimedOut` if its head was replaced, or reaches
-/// no replica.
+/// Writes into a volume. Fails with `ConnectionAborted` or `TimedOut` if the volume's head was replaced, or
+/// reaches no replica.
 #[async_trait]
 pub trait VolumeSink: Send {
     async fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()>;

@@ -44,14 +44,14 @@ pub trait Consensus: Send + Sync + 'static {
         join_all(proposals.into_iter().map(|proposal| self.propose(proposal))).await
     }
     async fn read(&self, consistency: Consistency) -> Result<Snapshot, ClusterError>;
-    /// Changes whenever something was applied here; holds the applied index.
+    /// Watches the index of the last log entry that this node has applied.
     fn applied(&self) -> watch::Receiver<u64>;
     fn agreement(&self) -> Agreement;
     /// The Raft leader, as far as this node knows.
     fn leader(&self) -> Option<NodeId> {
         self.agreement().leader
     }
-    /// Entries of the audit log, as this node keeps it.
+    /// Searches this node's audit log.
     async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError>;
 }
 
@@ -67,11 +67,11 @@ pub trait Nodes: Send + Sync + 'static {
     ) -> Result<Bytes, ClusterError>;
     /// The health of this node's services.
     fn services(&self) -> Vec<ServiceHealth>;
-    /// Empty on a node without a router.
+    /// Traffic counters of this node's router; empty on a node without a router.
     async fn traffic(&self) -> Vec<PoolTraffic> {
         Vec::new()
     }
-    /// Servers that recently appeared as a copy, as far as this node knows.
+    /// Servers that were recently found to run from a cloned or outdated disk, as far as this node knows.
     fn copies(&self) -> Vec<ServerCopy>;
     /// Live data that nodes report about themselves, as far as this node has received it. Available without a
     /// quorum.
@@ -79,18 +79,19 @@ pub trait Nodes: Send + Sync + 'static {
     /// Which nodes respond to this one now, itself included. In a large city only some are probed, the voters
     /// first.
     async fn contacts(&self) -> BTreeMap<NodeId, Contact>;
-    /// Sends a test warning to that address. The error says why it was not accepted.
+    /// Sends a test warning to the alert's address. The error says why it was not accepted.
     async fn test_alert(&self, alert: &Alert) -> Result<(), String>;
-    /// The given nodes whose servers answer now, although their `scpd` does not.
+    /// Returns those of `nodes` whose server is reachable now, although `scpd` on it does not answer.
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId>;
 }
 
-/// The scheduler's reasons and forecasts.
+/// Explains the scheduler's placements, and predicts the effect of losing or draining a node.
 #[async_trait]
 pub trait Placement: Send + Sync + 'static {
-    /// A node, and one of its VMs for which the others would have no room if that node were lost.
+    /// Finds a node whose loss would leave a VM without capacity on the other nodes. Returns the node and
+    /// that VM.
     fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)>;
-    /// Units of a node that would find no place elsewhere if it were drained now.
+    /// The node's workloads that could not be placed elsewhere if it were drained now.
     fn staying(&self, state: &State, node: NodeId) -> Vec<Staying>;
     /// Explains, for the given state, why a VM is on its node or is waiting.
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError>;
@@ -103,7 +104,8 @@ pub trait Placement: Send + Sync + 'static {
 pub trait Credentials: Send + Sync + 'static {
     /// An ed25519 signature with this node's identity key.
     fn sign(&self, message: &[u8]) -> [u8; 64];
-    /// Decrypts a [secret](scp_model::secret) of the state. One that is not sealed is returned as it is.
+    /// Decrypts a [secret](scp_model::secret) stored in the state. An unencrypted value is returned
+    /// unchanged.
     fn open_secret(&self, _key: KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
         match scp_model::secret::is_sealed(value) {
             true => Err(ClusterError::refused("this server holds no keys".into())),
@@ -116,12 +118,12 @@ pub trait Credentials: Send + Sync + 'static {
     }
     /// The certificate (PEM) with which the city's CA vouches for this node's key.
     fn certificate(&self) -> Result<String, ClusterError>;
-    /// The CA, in PEM, that clients of databases have to trust: the same one as for browsers.
+    /// The CA (PEM) that database clients must trust. Browsers trust the same CA.
     fn database_authority(&self) -> Result<String, ClusterError>;
     /// The fingerprint of the city's CA and the address to join at, for join tokens.
     fn join_hint(&self) -> JoinHint;
-    /// The join token as text. The mesh defines its format, so the API does not build it itself. The state
-    /// holds the SHA-256 of the 16 bytes.
+    /// Formats a join token. The mesh defines the format, so the API does not build the text itself. The
+    /// state stores the SHA-256 of the secret's 16 bytes.
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String;
 }
 
@@ -130,9 +132,9 @@ pub trait Credentials: Send + Sync + 'static {
 pub trait Storage: Send + Sync + 'static {
     /// Receives an image's data on this node: verifies it, splits it into chunks and stores it on disk.
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
-    /// Like `take_image`, but accepts a disk's bytes whatever they look like.
+    /// Like `take_image`, but accepts any bytes as the disk's contents.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
-    /// Removes data that this node received under an id, and that can no longer be committed.
+    /// Removes an image's data that this node received, once the image can no longer be committed.
     async fn discard_image(&self, _image: ImageId) -> Result<(), ClusterError> {
         Ok(())
     }
@@ -140,9 +142,11 @@ pub trait Storage: Send + Sync + 'static {
     fn conversion_percent(&self, _image: ImageId) -> Option<u8> {
         None
     }
-    /// A chunk of an image, or the list of all, from a replica where it matches its digest.
+    /// Reads one chunk of an image, or its chunk list, from a replica where the data matches the digest
+    /// `piece`.
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError>;
-    /// The firmware that boots an image that this node received, or why none does, if that can be determined.
+    /// Detects which firmware boots an image that this node received, or why none does. Returns `None` if
+    /// that cannot be determined.
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
     /// Reads a volume's current contents and their length. Its guest keeps running.
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
@@ -169,7 +173,7 @@ pub trait Storage: Send + Sync + 'static {
     }
     /// Ensures that a folder on some server accepts backups.
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
-    /// The backups in the folder of a schedule, those of other schedules and projects among them.
+    /// Lists all backups in a schedule's folder, including those of other schedules and projects.
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError>;
     /// Reads files on a node that reaches the target. Returns [records](scp_client::v1::FileRecord), which
     /// also report failures.
@@ -193,7 +197,8 @@ pub trait Storage: Send + Sync + 'static {
 pub trait Connections: Send + Sync + 'static {
     /// Opens the serial console of a VM, wherever it runs.
     async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
-    /// Connects to the VNC server of a VM, wherever it runs. [`ClusterError::Refused`]: it was started without a screen.
+    /// Connects to the VNC server of a VM, wherever it runs. Fails with [`ClusterError::Refused`] if the VM
+    /// was started without a screen.
     async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a TCP connection to a port of a VM, wherever it runs, bypassing its security groups.
     async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError>;
@@ -232,11 +237,12 @@ pub type JobConnections = BoxStream<'static, std::io::Result<Box<dyn Duplex>>>;
 pub trait Jobs: std::fmt::Debug + Send + Sync + 'static {
     /// The Debian package that this server lacks for jobs, if any.
     fn missing_package(&self) -> Option<&'static str>;
-    /// The job can write to `share`.
+    /// Starts a job, which can write to `share` if one is given.
     async fn start(&self, share: Option<ResourceId>) -> std::io::Result<JobConnections>;
 }
 
-/// All subjects together. Work on one particular node is a [`Request`], and needs no method.
+/// Everything that the API needs from a node. Work on one particular node is sent as a [`Request`], and needs
+/// no method here.
 pub trait Cluster: Consensus + Nodes + Placement + Credentials + Storage + Connections + Federation {}
 
 impl<T: Consensus + Nodes + Placement + Credentials + Storage + Connections + Federation> Cluster for T {}

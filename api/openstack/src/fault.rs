@@ -17,7 +17,7 @@ pub(super) type Reply = Result<Response>;
 pub(super) struct Fault {
     pub(super) message: String,
     status: u16,
-    /// The platform's error, while that decides the status.
+    /// The platform's original error, as long as it determines the status.
     problem: Option<Box<Problem>>,
     /// Neutron's name for the error, such as `NetworkInUse`.
     error_type: Option<String>,
@@ -120,7 +120,8 @@ impl Fault {
         if status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Keystone uri=\"/identity\""));
         }
-        // Trove's client raises a TypeError for this header, and does not show the message.
+        // Omit `Retry-After` for Trove, whose client raises a `TypeError` for this header instead of showing
+        // the message.
         let is_temporary = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
         if is_temporary && !matches!(service, Service::Database) {
             headers.insert(header::RETRY_AFTER, self.retry_after_s.unwrap_or(1).into());
@@ -149,7 +150,7 @@ impl From<Problem> for Fault {
     fn from(problem: Problem) -> Self {
         let code = Code::ALL.iter().copied().find(|code| code.text() == problem.code);
         let fields: Vec<_> = problem.invalid.iter().map(|it| format!("{}: {}", it.field, it.why)).collect();
-        // The remedies of the other codes are about the headers and routes of /v1.
+        // Pass on the remedy only for these statuses. The others mention headers and routes of `/v1`.
         let remedy = problem.remedy.as_ref().filter(|_| matches!(problem.status, 403 | 409 | 507));
         let message = match (code, remedy) {
             (Some(Code::Failed), _) => problem.detail.clone(),

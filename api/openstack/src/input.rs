@@ -50,9 +50,9 @@ impl Envelope {
     }
 }
 
-/// A part of a body as its type. The error names the field below `key`.
+/// Deserialises a part of a body. An error names the field by its path below `key`.
 pub(super) fn typed<T: DeserializeOwned>(key: &str, value: Value) -> Result<T> {
-    // serde would take the items of an array for a struct's fields.
+    // Refuse an array for a struct, because serde would take its items as the fields in order.
     let accepts = |value: Value| serde_json::from_value::<T>(value).is_ok();
     if value.is_array() && accepts(Map::new().into()) && !accepts(0.into()) {
         return Err(Fault::bad_request(format!("Invalid input for {key}: expected an object.")));

@@ -45,7 +45,7 @@ impl Query {
         self.take(key).map(parse).transpose()
     }
 
-    /// A parameter without a value is true.
+    /// Takes a boolean parameter. One without a value counts as true.
     pub(super) fn flag(&mut self, key: &str) -> Result<Option<bool>> {
         let parse = |text: String| {
             truth(&text).or(text.is_empty().then_some(true)).ok_or_else(|| invalid(key, &text, "a boolean"))
@@ -237,7 +237,8 @@ impl<T> Paged<T> {
 }
 
 impl Os {
-    /// A whole list from JSON views, the oldest first. `fields` can be filtered and sorted by; other parameters are refused.
+    /// Builds a complete list response from JSON views, ordered oldest first. Clients can filter and sort by
+    /// `fields`; other parameters are refused.
     pub(super) fn list(&self, key: &str, mut query: Query, mut views: Vec<Value>, fields: &[&str]) -> Reply {
         let (page, selected) = (query.page(self, fields)?, query.take_all("fields"));
         query.filter(&mut views, fields);

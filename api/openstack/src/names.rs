@@ -7,7 +7,8 @@ use uuid::Uuid;
 /// Length of a name's suffix: a hyphen and six hex digits.
 const SUFFIX_BYTES: usize = 7;
 
-/// The display name itself if it is valid and free. Otherwise the nearest valid name, with a random suffix if that is taken.
+/// Returns a platform name for a display name: the same text if it is valid and free, or else the nearest
+/// valid name, with a random suffix if that is taken.
 pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name {
     let host = matches!(scope, NameScope::Vms(_)).then(|| host_label(display_name));
     let display_name = host.as_deref().unwrap_or(display_name);
@@ -26,12 +27,13 @@ pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name 
     plain(display_name).into_iter().chain(suffixed).find(is_free).expect("the candidates do not end")
 }
 
-/// The names of operations need not be unique.
+/// Returns an operation's name for a display name. It needs no suffix, because operation names need not be
+/// unique.
 pub(super) fn of_operation(display_name: &str) -> Name {
     plain(display_name).unwrap_or_else(|| Name::new("unnamed").expect("it is a name"))
 }
 
-/// Whether the display name gives this name to a VM, unless it is taken.
+/// Whether `name` is what a VM with this display name would be called if the name were free.
 pub(super) fn gives_vm_name(display_name: &str, name: &Name) -> bool {
     plain(&host_label(display_name)).as_ref() == Some(name)
 }

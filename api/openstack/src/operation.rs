@@ -49,7 +49,8 @@ pub(crate) fn created_before(run: &Run) -> &[Subject] {
 }
 
 impl Steps {
-    /// The id of the first server, or of the last image: a node retains uncommitted data only under its operation's id.
+    /// The operation's id. It is that of the first server, or of the last image, because a node retains
+    /// uncommitted data only under its operation's id.
     fn id(&self) -> Uuid {
         match self {
             Self::Servers(plan) => plan.first.0,
@@ -60,11 +61,12 @@ impl Steps {
         }
     }
 
-    /// Returns the operation's [id](Self::id) when the request can be answered. `subject` is what is read, or else the project.
+    /// Starts the operation, and returns its [id](Self::id) once the request can be answered. `subject` is
+    /// the object that the operation reads, or else the project.
     pub(crate) async fn start(self, os: &mut Os, subject: Subject, display_name: &str) -> Result<Uuid> {
         let kind = if matches!(self, Self::Servers(_)) { SERVERS } else { COPY };
         let (id, work) = (self.id(), workflow::new(os, kind, subject, names::of_operation(display_name)));
-        // The runner has all roles of the user, so the scope of the token is checked here.
+        // Check the token's scope here, because the operation's runner acts with all of the user's roles.
         os.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
         let image = Subject::Image(ImageId(id));
         let mut performed = pin!(self.perform(os.clone(), work));
@@ -104,7 +106,8 @@ impl Steps {
             Self::Clone(plan) => plan.execute(os, run).await,
             Self::Images(copies) | Self::Backup(copies, _) => {
                 let copying = Copying::begin(os, run, copies).await?;
-                // An image that is complete, or that shows its error, is not undone.
+                // From here on the operation is not undone: an image either becomes complete, or stays to
+                // show its error.
                 let os = &mut os.publishing();
                 copying.fill(os, run).await?;
                 let Self::Backup(_, kept) = self else { return Ok(()) };

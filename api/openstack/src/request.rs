@@ -90,7 +90,8 @@ impl Os {
             (_, Service::Identity) => ProjectId::default(),
             _ => return Err(Fault::forbidden("This service needs a token that is scoped to a project.")),
         };
-        // A user whose only roles in the project are the directory's also gets a token for it.
+        // Check the role, because a user also gets a token for a project in which they only have Keystone
+        // directory roles.
         if service != Service::Identity && !call.allowed(Action::ResourceRead, Scope::Project(project)) {
             return Err(Fault::forbidden(
                 "This service needs the role reader, member or manager in the project.",
@@ -114,7 +115,7 @@ impl Os {
         Self { call, v1, service, origin, uri, user, project, deadline, quorum_wait: QUORUM_WAIT_MAX }
     }
 
-    /// A copy whose commands [publish](Call::publishing) the operation.
+    /// Returns a copy whose commands [publish](Call::publishing) the operation, after which it is not undone.
     pub(super) fn publishing(&self) -> Self {
         Self { call: self.call.clone().publishing(), ..self.clone() }
     }
@@ -194,7 +195,8 @@ impl Os {
     /// Continues with the newest state.
     pub(super) async fn refresh(&mut self) -> Result<()> {
         self.read(Consistency::Linearizable).await?;
-        // A step with an old epoch is refused as stale, and would otherwise be repeated like one that lost a race.
+        // Stop a replaced attempt here. Its steps are refused as stale, and would otherwise be retried as if
+        // they had lost a race.
         if self.is_fenced_off() { Err(Fault::conflict("The operation was interrupted.")) } else { Ok(()) }
     }
 

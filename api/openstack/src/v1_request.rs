@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{Fault, Os, Result, input, names};
 
-/// Limit on retries. Of concurrent changes to one object, at least one succeeds in each round, and Terraform
+/// Maximum attempts. When changes to one object race, at least one succeeds in each round, and Terraform
 /// sends ten at a time.
 const ATTEMPTS_MAX: usize = 32;
 /// Maximum size of a response, which describes one object or is the end of a log.

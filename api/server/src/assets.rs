@@ -70,8 +70,9 @@ async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
         ("x-frame-options", "DENY"),
     ];
     let mut response = (headers, bundle.page.replace("{{nonce}}", &nonce)).into_response();
-    // HSTS covers all ports of a host, so users cannot accept a tenant's certificate at a load balancer's port and send it
-    // their cookie. Other host names may also serve applications over plain HTTP.
+    // Send HSTS only for the console's host names. It covers all ports of a host, so users cannot accept a
+    // tenant's certificate at a load balancer's port and send it their cookie. Other host names may also
+    // serve applications over plain HTTP.
     if is_console_host(&server, session::authority(&parts).unwrap_or_default()).await {
         response
             .headers_mut()

@@ -42,9 +42,10 @@ use super::{
 use crate::v1::Problem;
 
 const WINDOW: Duration = Duration::from_secs(600);
-/// Maximum entries of one kind for one user and address in a window.
+/// Maximum audit entries of one kind for one user and address in a time window.
 const EACH_SOURCE_MAX: u32 = 10;
-/// Maximum failures of one kind in a window, so that a permanent flood writes only a few MB a day.
+/// Maximum recorded failures of one kind in a time window, so that a permanent flood writes only a few MB a
+/// day.
 const FAILURES_MAX: u32 = 100;
 /// Maximum successful logins recorded in a window.
 const LOGINS_MAX: u32 = 1000;
@@ -55,7 +56,7 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 const TEXT_CHARACTERS_MAX: usize = 200;
 const NOBODY: UserId = UserId::from_u128(0);
 
-/// What is known about the request that this task serves.
+/// Details of the current request that are collected for the audit log.
 #[derive(Default)]
 struct Trail {
     actor: Option<Actor>,
@@ -65,7 +66,7 @@ struct Trail {
     project: Option<ProjectId>,
     /// The index and the subject of each audited access.
     accesses: Vec<(u64, Subject)>,
-    /// The state has rejected the request's command, which is already an audit entry.
+    /// The state has rejected the request's command. The audit log already has that rejection.
     is_rejected: bool,
 }
 
@@ -97,7 +98,7 @@ pub(super) fn note_rejection() {
     note(|trail| trail.is_rejected = true);
 }
 
-/// Serves a request, and records its denial or the failure of its accesses.
+/// Serves a request, and writes an audit entry if it is denied, or if it fails after an audited access.
 pub(super) async fn observed(
     server: Server,
     method: Method,
@@ -149,7 +150,7 @@ fn short(text: &str, characters_max: usize) -> String {
     text.chars().take(characters_max).collect()
 }
 
-/// Records a login with a password, as `user` if the name that was `typed` is a user's.
+/// Records a password login in the audit log. The entry names `user` if the `typed` name belongs to a user.
 pub(super) async fn login(
     server: &Server,
     user: Option<&User>,
@@ -168,7 +169,7 @@ pub(super) async fn login(
         Some(_) if is(Code::LoginFailed) => "the password is wrong".to_owned(),
         None | Some(_) => short(&problem.detail, TEXT_CHARACTERS_MAX),
     });
-    // Input that is not a valid name may be a password typed into the wrong field.
+    // Do not record an invalid name, because it may be a password typed into the wrong field.
     let unknown = || Name::new(typed).map_or_else(|_| "(not a name)".to_owned(), |name| name.to_string());
     let address = Some(address.to_canonical()).filter(|address| !address.is_unspecified());
     let class = if failure.is_some() { Class::FailedLogin } else { Class::Login };
@@ -189,17 +190,17 @@ enum Class {
     Denial,
 }
 
-/// The budgets of one server.
+/// This server's rate limits for audit entries about logins and denied requests.
 #[derive(Default)]
 pub(crate) struct Budgets(Mutex<BTreeMap<Class, Window>>);
 
 struct Window {
     ends: Instant,
     written: u32,
-    /// Entries by user and address. Only a source that got an entry is here.
+    /// Number of audit entries for each user and address that has at least one in this window.
     sources: BTreeMap<Source, u32>,
-    /// The last attempt of each source that exceeded a budget, with their count. The key `None` stands for
-    /// all sources without an entry.
+    /// For each source over its limit: its last unrecorded attempt, and how many there were. The key `None`
+    /// stands for all sources without an audit entry.
     omitted: BTreeMap<Option<Source>, (Actor, RecordAttempt)>,
 }
 
@@ -208,7 +209,8 @@ type Source = (Actor, Option<IpAddr>);
 enum Admission {
     Write(RecordAttempt),
     Omitted,
-    /// The caller must summarise the window at this time.
+    /// The first attempt in this window that is over the limit. The caller must record a summary of the
+    /// omitted attempts at this time.
     FirstOmitted(Instant),
 }
 
@@ -255,7 +257,8 @@ async fn limited(server: &Server, class: Class, actor: Actor, record: RecordAtte
         Admission::Write(record) => write(&server.shared.cluster, actor, record).await,
         Admission::Omitted => {}
         Admission::FirstOmitted(ends) => {
-            // The task must not keep a node alive that has left its city.
+            // Hold a weak reference, so that the task does not keep the server alive after the node has left
+            // its city.
             let shared = Arc::downgrade(&server.shared);
             tokio::spawn(async move {
                 sleep_until(ends).await;

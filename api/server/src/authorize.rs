@@ -41,7 +41,8 @@ impl WithToken {
         self.limits.project.is_some() || self.limits.role.is_some()
     }
 
-    /// Checks an action that the token's owner is allowed. The error says what the token lacks.
+    /// Checks that the token permits an action that its owner may perform. The error says what the token
+    /// lacks.
     fn permits(&self, action: Action, rule: &Rule, scope: Scope) -> Result<(), String> {
         let TokenLimits { project, role, is_read_only } = self.limits;
         if action == Action::ApiTokenManage {
@@ -154,7 +155,8 @@ actions! {
 }
 
 impl Action {
-    /// Whether the action changes nothing, and reveals nothing as powerful as a change.
+    /// Whether the action is read-only: it changes nothing, and reveals nothing that grants as much power as
+    /// a change.
     fn only_reads(self) -> bool {
         match self {
             Self::StatusRead
@@ -301,8 +303,8 @@ pub fn authorize(identity: &Identity, action: Action, scope: Scope) -> Result<()
     permitted.map_err(|needs| Denial { needs, by_token: true })
 }
 
-/// Authorises a visitor. Roles count as at home, with one exception: project contents are visible only in the
-/// projects that the treaty names, never in all at once.
+/// Authorises a user of another city. Their roles apply as in their own city, except that they see only the
+/// contents of the projects that the treaty names, and never all projects in one query.
 fn visit(visitor: &Visitor, rule: &Rule, scope: Scope) -> Result<(), Denial> {
     let has_role = rule.everyone || rule.city.iter().any(|role| visitor.roles.contains(role));
     let is_open = match scope {

@@ -27,9 +27,9 @@ struct Waiting {
 pub(crate) struct Proposals(mpsc::Sender<Waiting>);
 
 impl Proposals {
-    /// The returned future sends all waiting proposals to the leader together whenever it is polled. Polled
-    /// after the changes, and by the same task, it finds the proposals of all changes that got that far. It
-    /// ends with the last of them.
+    /// Returns the collector, and a future that sends all queued proposals to the leader together each time
+    /// it is polled. Poll it after the batch's changes, in the same task, so that it finds every proposal
+    /// made so far. It completes when the last change has.
     pub(crate) fn carried(cluster: Arc<dyn Cluster>) -> (Self, impl Future<Output = ()> + Send) {
         let (queue, waiting) = mpsc::channel(BATCH_CHANGES_MAX);
         (Self(queue), carry(cluster, waiting))

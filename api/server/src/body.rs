@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::{faults, idempotency::BodySum, problem::Code};
 use crate::v1::{BODY_BYTES_MAX, Problem};
 
-/// Timeout for reading a JSON body. The body is small, and its request times out after 30 s.
+/// Timeout for reading a JSON body. The body is small, and the whole request times out after 30 s.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Maximum body size of an unauthenticated request. A login has a name, a password of at most
@@ -68,9 +68,9 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    // Notepad and PowerShell put a byte order mark in front.
+    // Skip the byte order mark that Notepad and PowerShell write.
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    // Serde would read an array as the fields in their order.
+    // Require an object, because serde would also accept an array as the fields in order.
     if bytes.trim_ascii_start().first() != Some(&b'{') {
         return Err(Problem::new(Code::MalformedRequest, "the body is not a JSON object"));
     }
@@ -83,7 +83,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     Ok(value)
 }
 
-/// Examines a rejected body more closely. This is seldom needed, so it may be slow.
+/// Parses a rejected body again, more thoroughly. This is seldom needed, so it may be slow.
 fn not_taken<T: DeserializeOwned>(
     bytes: &[u8],
     error: &serde_path_to_error::Error<serde_json::Error>,

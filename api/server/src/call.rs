@@ -51,7 +51,8 @@ use super::{
 };
 use crate::v1::{self, Problem};
 
-/// A node that has not applied what was committed after this long reads through the leader instead.
+/// How long to wait for this node to apply a committed command. After that, the state is read through the
+/// leader instead.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) type Answer = Result<Response, Problem>;
@@ -69,7 +70,7 @@ pub struct Call {
     /// The caller's address; `None` on this server, or for a caller in another city.
     address: Option<IpAddr>,
     key: Key,
-    /// The tag of the object as the caller last read it.
+    /// The object's `ETag` as the caller last read it.
     read: Option<u64>,
     /// Label changes to apply together with the request's change.
     pub(crate) labels: LabelChanges,
@@ -83,7 +84,8 @@ pub struct Call {
     pub(crate) fence: Option<OperationFence>,
 }
 
-/// In the extensions of a request that the server sends to its own routes: the caller, who is already authenticated.
+/// Request extension for requests that the server sends to its own routes. It holds the caller, who is
+/// already authenticated.
 #[derive(Clone)]
 pub struct OnBehalfOf(pub Call);
 
@@ -132,7 +134,8 @@ impl Call {
         }
     }
 
-    /// The call in which a runner acts for the actor of an operation.
+    /// Creates the `Call` with which an operation's runner acts on behalf of the user who started the
+    /// operation.
     pub(crate) fn of_operation(server: &Server, state: Arc<State>, actor: Actor) -> Result<Self, Problem> {
         let proof = Proof::Operation(actor);
         let identity = identify(&proof, &state, server, Check::Again)?;
@@ -143,7 +146,7 @@ impl Call {
         Ok(Self { address, ..Self::new(server, state, identity, proof, Key::fresh()) })
     }
 
-    /// Reads the state, and checks the proof against it.
+    /// Reads the state, and verifies the caller's credential against it.
     pub async fn authenticated(parts: &mut Parts, server: &Server, proof: Proof) -> Result<Self, Problem> {
         let key = idempotency_key(&parts.headers)?;
         let cluster = &server.shared.cluster;
@@ -186,9 +189,9 @@ pub(crate) fn consistency(parts: &Parts) -> Result<Consistency, Problem> {
 /// Number of bytes in which a UUID of version 7 stores its time.
 const ORDER_BYTES: usize = 6;
 
-/// Derives a UUID deterministically from another one and the parts, preserving order: ids of version 7 sort
-/// by creation time, and so do those derived from them. The state's tables are ordered, so objects created
-/// together are stored together, which costs a fraction of what scattered ids do.
+/// Derives a UUID deterministically from `from` and `parts`, keeping the timestamp, so that derived ids sort
+/// by creation time as ids of version 7 do. The state's tables are ordered, so objects created together are
+/// stored together, which is much cheaper than scattered ids.
 pub fn derived(from: Uuid, parts: &[&[u8]]) -> Uuid {
     let mut hash = Sha256::new();
     hash.update(from.as_bytes());
@@ -256,7 +259,8 @@ impl Call {
         Ok(())
     }
 
-    /// Refuses what the city cannot store before all its servers are upgraded.
+    /// Refuses the request if it needs a format level that the city reaches only once all servers are
+    /// upgraded.
     pub(crate) fn needs_level(&self, needed: Level) -> Result<(), Problem> {
         let state = &self.state;
         if state.level >= needed {
@@ -271,35 +275,38 @@ impl Call {
         Ok(secret::opened(value, |sealed| self.cluster().open_secret(key, sealed))?)
     }
 
-    /// Another request of the same caller, which the server makes as a part of this one.
+    /// Creates a sub-request that the server makes for the same caller, as a part of this request.
     pub fn step(&self) -> Self {
         Self { key: Key::fresh(), read: None, proposals: None, ..self.clone() }
     }
 
-    /// The same request, whose commands [publish](scp_model::operation::Operation::is_published) its operation, if it has one.
+    /// Makes this request's commands [publish](scp_model::operation::Operation::is_published) the operation
+    /// that it belongs to, if any.
     pub fn publishing(mut self) -> Self {
         self.fence.iter_mut().for_each(|it| it.publishes = true);
         self
     }
 
-    /// The same request, whose new volume or root disk waits for its operation to [fill](scp_model::fill) it.
+    /// Makes the volume or root disk that this request creates wait until its operation has
+    /// [filled](scp_model::fill) it with data.
     pub fn filling(mut self) -> Self {
         self.fence.iter_mut().for_each(|it| it.fills = true);
         self
     }
 
-    /// Whether the request is a step of an attempt that has been cancelled or replaced.
+    /// Whether the request belongs to an operation attempt that has been cancelled or replaced.
     pub fn is_fenced_off(&self) -> bool {
         let running = &self.state.operations.running;
         self.fence.is_some_and(|it| running.get(&it.operation).is_none_or(|now| now.epoch != it.epoch))
     }
 
-    /// The same request, which is refused if its subject no longer has this [tag](State::tag).
+    /// Makes this request conditional: it is refused if its subject no longer has this [tag](State::tag).
     pub fn if_match(self, tag: Option<u64>) -> Self {
         Self { read: tag, ..self }
     }
 
-    /// Runs a route in this process as this request. Returns its successful response, with the body unread.
+    /// Calls a route in this process on behalf of this request's caller. Returns the successful response,
+    /// with the body unread.
     pub async fn send(self, routes: &Router, method: Method, target: &str, json: Bytes) -> Answer {
         let request =
             Request::builder().method(method).uri(target).header(header::CONTENT_TYPE, "application/json");
@@ -312,20 +319,21 @@ impl Call {
         if response.status().is_success() { Ok(response) } else { Err(frame::foreign(&mut response).await) }
     }
 
-    /// Continues with the current state, and with the caller's current roles.
+    /// Reloads the state and the caller's roles.
     pub(crate) async fn renew(&mut self, consistency: Consistency) -> Result<(), Problem> {
         self.state = self.cluster().read(consistency).await?.state;
         self.identity = identify(&self.proof, &self.state, &self.server, Check::Again)?;
         Ok(())
     }
 
-    /// An id for an object for which the client gave none. A retry with the same key gets the same id.
+    /// Generates an id for an object for which the client gave none. A retry with the same idempotency key
+    /// gets the same id.
     pub(crate) fn made_id(&self) -> Uuid {
         derived(self.request().0, &[b"id"])
     }
 
-    /// The response to this request if it was executed before. Requests that remove their own precondition
-    /// check this first: a repeated deletion finds nothing to delete.
+    /// Returns the earlier outcome if this request is a retry. Requests that remove their own precondition
+    /// must check this first: a repeated deletion would otherwise find nothing to delete.
     pub(crate) fn repeated(&self) -> Option<Result<(), Problem>> {
         let answer = self.state.requests.get(&self.request())?;
         Some(answer.result.clone().map_err(|rejection| self.concealed(rejection).into()))
@@ -403,7 +411,7 @@ impl Call {
         let mut snapshot =
             cluster.read(if here { Consistency::Stale } else { Consistency::Linearizable }).await?;
         if snapshot.state.index < answer.index {
-            // The index is published a moment before its state.
+            // The applied index is published slightly before the state, so the snapshot can still be too old.
             snapshot = cluster.read(Consistency::Linearizable).await?;
         }
         let Snapshot { state, age_ms } = snapshot;
@@ -424,8 +432,8 @@ impl Call {
         applied.answer.result.map_err(|rejection| self.refused(name.as_ref(), project, rejection))
     }
 
-    /// The object that a committed creation made. It is missing if the key belonged to another request, or it
-    /// has been deleted since.
+    /// Unwraps the object that a committed request created. It is missing if the idempotency key belonged to
+    /// another request, or if the object has been deleted since.
     pub(crate) fn made<T>(&self, value: Option<T>) -> Result<T, Problem> {
         value.ok_or_else(|| {
             Problem::new(
@@ -445,7 +453,7 @@ impl Call {
         self.answer(StatusCode::CREATED, body)
     }
 
-    /// The response for one changeable object, with its tag.
+    /// Builds the response for one modifiable object, with its `ETag`.
     pub fn one(&self, subject: Subject, body: &impl Serialize) -> Answer {
         self.ok(body).map(|answer| tag::put(&self.state, subject, answer))
     }

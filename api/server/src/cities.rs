@@ -43,14 +43,14 @@ use crate::v1::{self, Problem};
 
 /// Header that identifies the caller in requests between two cities.
 const ASKER: HeaderName = HeaderName::from_static("x-scp-asker");
-/// Headers of a query that mean the same in every city.
+/// Request headers that are forwarded to another city, because they mean the same there.
 const PASSED_ON: [HeaderName; 3] =
     [header::ACCEPT, HeaderName::from_static(v1::CONSISTENCY), HeaderName::from_static(v1::REQUEST_ID)];
 /// Maximum number of addresses sent, so that a city is still found if all of its servers but one have moved.
 const ADDRESSES_MAX: usize = 32;
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// In a request's extensions: the treaty under which its link was accepted.
+/// Request extension that holds the treaty under which the other city's link was accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FromCity(pub ResourceId);
 
@@ -78,12 +78,12 @@ pub struct Visitor {
     pub roles: BTreeSet<CityRole>,
     /// The projects that the treaty lets the visitor see.
     pub projects: BTreeSet<ProjectId>,
-    /// The most sensitive class that the treaty names.
+    /// The most sensitive data class that the treaty allows.
     pub data: DataClass,
 }
 
-/// The kind of query that a route serves, as treaties name it. All other routes are closed to other cities,
-/// including contents, consoles and secrets.
+/// Maps a route to the kind of query that treaties permit. Returns `None` for routes that are closed to other
+/// cities, including contents, consoles and secrets.
 pub(crate) fn question_of(route: &str) -> Option<Question> {
     let path: Vec<&str> = route.strip_prefix("/v1/")?.split('/').collect();
     Some(match path[..] {
@@ -177,7 +177,8 @@ pub(crate) async fn refusal(answer: Response) -> Problem {
     body.ok().and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_else(silent)
 }
 
-/// The treaty with a city, if it is in force now: the state that the request sees may be older.
+/// Returns the treaty with a city, if it is in force now. The request's own snapshot of the state may be
+/// older.
 pub(crate) async fn treaty_in_force(call: &Call, city: &Name) -> Result<ResourceId, Problem> {
     let state = call.cluster().read(Consistency::Linearizable).await?.state;
     let (resource, treaty) = state.treaty_with(city).ok_or_else(|| no_treaty(city.as_str()))?;
@@ -230,8 +231,8 @@ fn asker(call: &Call) -> Asker {
 }
 
 impl Visit {
-    /// The consistency to use, whatever the visitor requests: a server that is cut off from its city does not
-    /// know whether the treaty still holds.
+    /// The read consistency for queries from other cities. The visitor cannot lower it, because a server that
+    /// is cut off from its city does not know whether the treaty still holds.
     pub(crate) fn consistency() -> Consistency {
         if scp_mutant::on("old-treaty-believed") { Consistency::Stale } else { Consistency::Linearizable }
     }
@@ -290,8 +291,8 @@ impl Call {
         self.question(Access::QuestionAbroad, Abroad { city, user: None, question }).await
     }
 
-    /// Records a query from another city in the audit log, before it is answered. The pieces of an image
-    /// belong to one query.
+    /// Records a query from another city in the audit log, before it is answered. All chunk requests for one
+    /// image count as one query.
     pub(crate) async fn is_questioned(&self, parts: &Parts) -> Result<(), Problem> {
         let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
         if parts.uri.path().contains("/pieces/") {

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{health::VOTERS_MIN, v1};
 
-/// An up-to-date node confirms that every second. An older confirmation may no longer be true.
+/// Maximum age of a node's confirmation that its state is current. A healthy node confirms every second, so
+/// an older confirmation may no longer be true.
 const CURRENT_MS_MAX: u64 = 5_000;
 
 /// The freshness of the state from which a response is built.
@@ -83,7 +84,7 @@ pub(crate) async fn status(
         live: cluster.live_nodes(),
         contacts,
         stuck_drains: stuck_drains.filter(|(_, staying)| !staying.is_empty()).collect(),
-        // A smaller city does not claim to survive anything.
+        // A city with fewer nodes is not expected to survive the loss of one, so skip the check.
         without_spare_room: (state.nodes.len() >= VOTERS_MIN)
             .then(|| cluster.without_spare_room(state))
             .flatten(),

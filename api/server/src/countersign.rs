@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::{FromCity, Server};
 use crate::v1;
 
-/// The hash of the queried city's log that the querying city holds.
+/// The hash of our audit log that the querying city has stored.
 #[derive(Deserialize)]
 struct Held {
     entry: Option<u64>,
@@ -23,7 +23,7 @@ struct Held {
 }
 
 pub(super) fn route(server: Server) -> Router {
-    // An answer may read the whole log, so partners get one at a time.
+    // Answering may read the whole audit log, so serve one partner request at a time.
     Router::new().route(PATH, get(answer)).with_state((server, Arc::new(Semaphore::new(1))))
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn api_token_text(id: ApiTokenId, secret: &[u8; SECRET_BYTES]) -> Str
     format!("{PREFIX}{}{}", HEXLOWER.encode(id.0.as_bytes()), HEXLOWER.encode(secret))
 }
 
-/// A new secret, and the digest that the state stores of it.
+/// Generates a secret, and its digest for the state to store.
 pub(crate) fn new_secret() -> ([u8; SECRET_BYTES], Digest) {
     let secret = rand::random();
     (secret, Digest(Sha256::digest(secret).into()))
@@ -86,7 +86,7 @@ impl Credential {
         Ok(Identity::of(owner, Some(WithToken { id: *id, limits: token.limits })))
     }
 
-    /// For an access token: the command that ends it.
+    /// Returns the command that ends the session, if the credential is an access token.
     pub(crate) fn session(&self) -> Option<EndSession> {
         let Self::Access(token) = self else { return None };
         let token::Claims { user, id, expires_at, .. } = token.claims;

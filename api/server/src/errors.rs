@@ -3,7 +3,7 @@
 pub use scp_cluster::internal;
 use scp_state::Hold;
 
-/// How a node is freed of what keeps it from being removed.
+/// Explains to the user how to resolve what blocks a node's removal.
 pub fn release_node(name: &str, hold: Hold) -> String {
     match hold {
         Hold::Vms(_) => format!("Move its VMs away first: scpctl node drain {name} --wait. Then repeat it."),

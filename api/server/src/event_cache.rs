@@ -16,7 +16,7 @@ use scp_state::State;
 use super::view;
 use crate::v1::SSE_EVENT;
 
-/// Number of cached frames, of some 400 bytes each: several batches of a watcher.
+/// Number of cached event frames, of some 400 bytes each. This covers several batches of a watch.
 const FRAMES_MAX: usize = 2048;
 
 /// The frames of the latest events, by their sequence number.
@@ -57,7 +57,8 @@ impl EventCache {
     }
 }
 
-/// Formats a server-sent event. JSON has no line breaks outside its strings, and escapes those inside.
+/// Formats a server-sent event. The JSON fits one `data` line, because it has no line breaks outside strings,
+/// and escapes those inside.
 pub(crate) fn frame(name: &str, sequence: u64, data: &impl serde::Serialize) -> String {
     let data = serde_json::to_string(data).expect("events are plain data");
     format!("event: {name}\nid: {sequence}\ndata: {data}\n\n")

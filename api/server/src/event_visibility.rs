@@ -81,8 +81,8 @@ pub(crate) fn oldest(state: &State) -> u64 {
     state.next_event - state.events.len() as u64
 }
 
-/// Whether a watch can start at `next`. A number in the future belongs to another city, or to an earlier life
-/// of this one.
+/// Whether a watch can start at sequence number `next`. A future number comes from another city, or from
+/// before this city was rebuilt.
 pub(crate) fn is_kept(state: &State, next: u64) -> bool {
     (oldest(state)..=state.next_event).contains(&next)
 }

@@ -32,7 +32,8 @@ use super::{
 };
 use crate::v1;
 
-/// How long a request waits for a package to be read. A later request gets the result.
+/// How long a request waits for the scan of a package. A slower scan continues, and a later request gets its
+/// result.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Delay before retrying a package that could not be read.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -42,7 +43,7 @@ const NAMES_MAX: usize = 10;
 type Scan = Shared<BoxFuture<'static, Option<Arc<[String]>>>>;
 
 pub(crate) struct Exposure {
-    /// For each application, the last scan: of which release, and when it started.
+    /// Each application's last scan, with the release that it covers and its start time.
     scans: Mutex<BTreeMap<ResourceId, (u64, Instant, Scan)>>,
     /// One package is read at a time.
     reader: Semaphore,
@@ -54,7 +55,7 @@ impl Default for Exposure {
     }
 }
 
-/// The live release with its code, if it serves files without rules.
+/// Returns the live release and its code, if that release serves files without access rules.
 pub(crate) fn unprotected(app: AppRecord<'_>) -> Option<(u64, ImageId, &Program)> {
     let number = app.status.live.filter(|_| app.spec.power == Power::Running)?;
     let release = app.status.releases.get(&number)?;

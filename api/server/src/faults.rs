@@ -23,7 +23,7 @@ const KINDS: [(&str, &str); 8] = [
     ("f", "a number"),
 ];
 
-/// Reads a body whose integers are written as `1.0`, as some languages write all numbers.
+/// Parses a body in which integers are written like `1.0`, as some languages write all numbers.
 pub(super) fn with_whole_numbers<T: DeserializeOwned>(body: &Value) -> Option<T> {
     let mut body = body.clone();
     make_whole(&mut body).then(|| serde_json::from_value(body).ok())?
@@ -52,7 +52,7 @@ struct Fault {
     message: String,
 }
 
-/// The first fault of a body that is read as a request of type `T`.
+/// Deserialises the body as `T`, and returns the first error.
 fn first<T: DeserializeOwned>(body: &Value) -> Option<Fault> {
     let error = serde_path_to_error::deserialize::<_, T>(body).err()?;
     let mut place: Vec<String> = error
@@ -110,7 +110,7 @@ fn shown(place: &[String]) -> String {
 /// Returns the body with a placeholder at the fault's place, so that serde continues past it.
 fn mended<T: DeserializeOwned>(body: &Value, Fault { place, message }: &Fault) -> Option<Value> {
     let (last, parents) = place.split_last()?;
-    // What is there may be one of a few words; what is not known has to go.
+    // Try a variant name that serde's message suggests. An unknown field has to be removed instead.
     let known_word = message.split('`').nth(3).map(|word| json!(word));
     let of_each_kind = [json!(""), json!(0), json!(false), json!([]), json!({})];
     let stand_ins = known_word.into_iter().chain(of_each_kind).map(Some).chain([None]);

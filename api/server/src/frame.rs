@@ -17,18 +17,18 @@ use uuid::Uuid;
 use super::{Door, Server, attempts, errors::internal, problem::Code, revocation::PermitSlot};
 use crate::v1::{PROBLEM_JSON, Problem, REQUEST_ID};
 
-/// Maximum total size of the headers and the target: many times that of a token and a cookie.
+/// Maximum total size of the headers and the request target. It is many times what a token and a cookie need.
 const HEADER_BYTES_MAX: usize = 32 << 10;
 const URI_BYTES_MAX: usize = 8 << 10;
 const REQUEST_ID_BYTES_MAX: usize = 64;
-/// Maximum length of a foreign error's text that is passed on.
+/// Maximum length of an error text that is passed on when the error did not come from our routes.
 const FOREIGN_BYTES_MAX: usize = 4 << 10;
-/// Filters in `SCPD_LOG` select the log of requests by this name.
+/// The log target of the request log, for filters in `SCPD_LOG`.
 const LOG_TARGET: &str = "scp_api::server::frame";
 /// The route label of requests that match no route.
 const NO_ROUTE: &str = "none";
 
-/// The id that the response and the log will have.
+/// The request's id, as it appears in the response and in the log.
 #[derive(Clone)]
 pub struct RequestId(pub String);
 
@@ -125,7 +125,7 @@ fn header_bounds(request: &Request) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Takes a permit for a request in progress. The liveness check needs none.
+/// Takes one of the permits that limit concurrent requests. The liveness check needs none.
 fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, Problem> {
     if route == "/healthz" {
         return Ok(None);
@@ -143,7 +143,8 @@ pub(crate) fn overloaded() -> Problem {
 pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
     let problem = match response.extensions_mut().remove::<Problem>() {
         Some(problem) => Some(problem),
-        // The response to a resumed upload has passed here as that of its first request.
+        // The response to a resumed upload was already processed here, as the response to the upload's first
+        // request.
         None if response.extensions().get::<super::upload::Resumable>().is_some() => return response,
         None if response.status().as_u16() >= 400 => Some(foreign(&mut response).await),
         None => None,

@@ -25,7 +25,7 @@ use crate::v1::{self, Problem};
 /// Flag beside the checksum that indicates that the request has a body.
 const HAS_BODY: u64 = 1 << 32;
 
-/// The checksum of a request's body, known when that has been read.
+/// The checksum of a request's body, available once the body has been read.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BodySum(Arc<AtomicU64>);
 
@@ -45,7 +45,8 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    /// The checksum of the body comes by way of the request's extensions.
+    /// Creates the key for a request. The body's checksum is supplied later, through the request's
+    /// extensions.
     pub(crate) fn new(given: Uuid, identity: &Identity, parts: &mut Parts) -> Self {
         let who = match identity {
             Identity::Local(_) | Identity::Visitor(_) => Uuid::nil(),

@@ -21,7 +21,7 @@ impl<T: Display> Cause for T {
     }
 }
 
-/// A field names something that does not exist or cannot be used; with the remedy of that problem.
+/// A validation error for a field that names something missing or unusable, with the remedy.
 pub struct Unusable {
     pub why: String,
     remedy: Option<String>,
@@ -62,19 +62,20 @@ impl Invalid {
         self.0.push(why.of_field(field.to_owned()));
     }
 
-    /// Adds the reason when `holds` is false.
+    /// Records `why` as an error of `field` unless `holds` is true.
     pub fn check(&mut self, holds: bool, field: &str, why: impl Cause) {
         if !holds {
             self.add(field, why);
         }
     }
 
-    /// Returns the value, or adds its error to the others.
+    /// Returns the value, or records its error under `field` and returns `None`.
     pub fn take<T, E: Cause>(&mut self, field: &str, value: Result<T, E>) -> Option<T> {
         value.map_err(|why| self.add(field, why)).ok()
     }
 
-    /// Validates the name of a new object. A name that looks like an id would be mistaken for one.
+    /// Validates the name of a new object. Refuses a name that looks like an id, because it would be mistaken
+    /// for one.
     pub fn name(&mut self, field: &str, text: &str) -> Option<Name> {
         let name = self.take(field, Name::new(text))?;
         let like_id = Uuid::try_parse(text).is_ok() || NodeId::from_str(text).is_ok();
@@ -82,7 +83,7 @@ impl Invalid {
         Some(name)
     }
 
-    /// The id that the client generated, or else `made`.
+    /// Parses the id that the client supplied, or returns `made` if there is none.
     pub fn id<T: FromStr<Err: Display>>(&mut self, text: Option<&str>, made: T) -> Option<T> {
         match text {
             None => Some(made),

@@ -24,7 +24,7 @@ use super::unread;
 
 /// Maximum number of concurrent connections, of some 50 KiB each.
 const CONNECTIONS_MAX: usize = 4096;
-/// A client that has not finished the TLS handshake within this time is given up.
+/// Time limit for a client to finish the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for sending a request's headers. It is also how long a connection may be idle between requests:
 /// clients keep theirs for up to 90 s, and would lose a request on one that is closed earlier.

@@ -24,7 +24,8 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 impl Call {
     /// Records in the audit log that the caller is about to access the subject.
     pub async fn look(&self, access: Access, subject: Subject) -> Result<(), Problem> {
-        // Variables are in the city's log, and nothing is read when blocks are zeroed.
+        // These two need no residency check: variables are in the Raft log on every node anyway, and zeroing
+        // blocks reads no data.
         if !matches!(access, Access::Environment | Access::ZeroDamagedBlocks) {
             self.may_pass_here(subject)?;
         }
@@ -61,7 +62,7 @@ impl Call {
         }))
     }
 
-    /// Records a query between cities.
+    /// Records a query between cities in the audit log.
     pub(crate) async fn question(&self, access: Access, abroad: Abroad) -> Result<(), Problem> {
         self.record(RecordAccess { access, subject: Subject::City, abroad: Some(abroad) }).await
     }

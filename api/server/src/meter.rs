@@ -13,7 +13,8 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// Labels are bounded: routes are templates, methods those of HTTP.
+/// Metric labels of a response. Their number is bounded, because routes are templates and methods are HTTP's
+/// own.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Answered {
     route: String,

@@ -55,8 +55,8 @@ impl Asked {
         Some(Self { scope, name: name.clone(), kind, of: None })
     }
 
-    /// Checks that no object has the name in a different case. An exact match is checked in the state, where
-    /// it cannot race: it may be this very object, requested again.
+    /// Checks that no other object has the name in a different letter case. Exact matches are left to the
+    /// state, which checks them without a race, and recognises a retry for the same object.
     pub(crate) fn is_free_in_any_case(&self, state: &State) -> Result<(), Problem> {
         let other = state.name_in_another_case(self.scope, &self.name);
         // An object may change the case of its own name.

@@ -43,7 +43,8 @@ pub(crate) fn finish(mut document: OpenApi) -> String {
 
 const METHODS: [&str; 5] = ["get", "post", "put", "patch", "delete"];
 
-/// Operation ids that occur more than once. Ids are function names, and each resource has a `list`.
+/// Finds the operation ids that occur more than once. Ids are the handlers' function names, and several
+/// resources have a `list`.
 fn repeated_ids(document: &Value) -> BTreeSet<String> {
     let items = document["paths"].as_object().into_iter().flatten();
     let operations = items.flat_map(|(_, item)| item.as_object().into_iter().flatten());
@@ -52,7 +53,7 @@ fn repeated_ids(document: &Value) -> BTreeSet<String> {
     ids.filter(|id| !seen.insert(*id)).map(str::to_owned).collect()
 }
 
-/// Replacements for ids that say too little as function names in a client.
+/// Replacements for operation ids that would make unclear function names in a generated client.
 const CLEARER_IDS: [(&str, &str); 5] = [
     ("image", "label_image"),
     ("keypair", "label_keypair"),
@@ -98,8 +99,8 @@ fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet
         conditions(operation, method);
     }
     if method != "get" && !["/v1/tokens", "/v1/session", "/v1/batch"].contains(&path) {
-        // Describe the format only in prose: with a declared format, clients take an object of their language
-        // and cannot send it.
+        // Do not declare the header's format as UUID: generated clients would then take a UUID object, which
+        // they cannot send as a header.
         let key = json!({
             "name": IDEMPOTENCY_KEY, "in": "header", "required": false, "schema": { "type": "string" },
             "description": "A UUID that names the request: one that comes again with the same key and body is done once.",
@@ -115,7 +116,7 @@ fn add_parameter(operation: &mut Value, parameter: Value) {
     }
 }
 
-/// Whether a route is about one object that users change.
+/// Whether a route addresses a single modifiable object, which has an `ETag`.
 fn is_tagged(path: &str) -> bool {
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     let has_none = ["backup-targets", "directories", "join-tokens", "legal-bases", "operations", "uploads"];

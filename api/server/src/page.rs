@@ -35,7 +35,7 @@ pub(crate) struct Filter<K, P> {
 #[derive(serde::Deserialize)]
 pub(crate) enum NoPhase {}
 
-/// Whether a resource is in a project, so that lists can be of one.
+/// Whether this kind of resource belongs to projects, so that its list can be filtered by project.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ByProject {
     Yes,
@@ -152,7 +152,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
 
 /// The subjects that have a name in the scope.
 fn names_in(state: &State, scope: NameScope) -> impl Iterator<Item = Subject> {
-    // A name begins with a letter or a digit, and of those `0` is the least.
+    // `0` is the smallest possible name, because names begin with a letter or a digit.
     let first = Name::new("0").expect("`0` is a name");
     let of_scope = scope;
     let names = state.derived.names.range((scope, first)..);

@@ -21,13 +21,13 @@ use crate::{input::text, v1::Problem};
 
 /// Maximum number of concurrent hashes. They take 128 MiB in all, so logins never exhaust a node's memory.
 const HASHES_MAX: usize = 2;
-/// A login waits this long for its turn: two thirds of a request's time limit.
+/// How long a login waits for its turn to hash: two thirds of the request timeout.
 const TURN_MAX: Duration = Duration::from_secs(20);
 /// Maximum number of waiting logins. It is a quarter of a node's requests in progress, so a flood leaves
 /// capacity for all others.
 const WAITING_MAX: usize = 256;
-/// Maximum waiting logins from one address, so that its flood delays other logins by some seconds, and does
-/// not exclude them.
+/// Maximum waiting logins from one address, so that a flood from it delays other logins by some seconds but
+/// cannot lock them out.
 const WAITING_OF_ADDRESS_MAX: usize = 128;
 
 /// Whether the password matches the hash. This is slow by design.
@@ -35,7 +35,7 @@ fn verify(hash: &str, password: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else { return false };
     let is_of = |password: &str| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
     let one_form = text::password(password);
-    // Release 0.1 hashed passwords as they were typed.
+    // Also try the password without normalisation, because release 0.1 hashed passwords as they were typed.
     is_of(&one_form) || (one_form != password && is_of(password))
 }
 
@@ -60,11 +60,11 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// The permission to compute hashes, one after the other.
+/// A slot for computing password hashes, one after the other.
 pub(crate) struct Turn(Arc<OwnedSemaphorePermit>);
 
 impl Turn {
-    /// Runs `work`. The turn lasts until it ends, even if its request is cancelled.
+    /// Runs `work`. The slot stays taken until `work` ends, even if the request is cancelled.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
         let permit = self.0.clone();
         let done = tokio::task::spawn_blocking(move || {
@@ -86,8 +86,8 @@ impl Passwords {
         turn.run(move || hash(cost, &password)).await?.map_err(|why| internal(&why))
     }
 
-    /// `None` stands for an unknown user. The check then takes the same time as for an existing one, so that
-    /// timing does not reveal who exists.
+    /// Verifies a password. For an unknown user (`None`) it takes just as long, so that timing does not
+    /// reveal which users exist.
     pub(crate) async fn verify(
         &self,
         turn: &Turn,
@@ -98,7 +98,7 @@ impl Passwords {
         turn.run(move || verify(&hash, &password)).await
     }
 
-    /// Returns a hash with the current cost that matches no known password.
+    /// Returns a dummy hash for unknown users. It has the current cost, and matches no known password.
     fn nobody(&self) -> String {
         let PasswordCost { memory_kib, passes, lanes } = self.cost;
         let (salt, hash) = ("AAAAAAAAAAAAAAAAAAAAAA", "A".repeat(43));

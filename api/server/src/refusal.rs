@@ -23,7 +23,7 @@ use crate::v1::Problem;
 const NAMED_MAX: usize = 3;
 
 impl Call {
-    /// Explains the rejection of an object that was to have that name, or belongs to that project.
+    /// Turns a rejection into a problem, using the requested name and the project of the object, if given.
     pub(crate) fn refused(
         &self,
         asked: Option<&Asked>,
@@ -121,8 +121,8 @@ impl Call {
     }
 
     /// Removes from a rejection the names of resources that the caller may not see. Servers, public images
-    /// and external networks are used by all projects, and the state names the user as `KIND NAME`, before
-    /// any comma.
+    /// and external networks are shared by all projects, so another tenant's resource can be what uses them.
+    /// The state names that resource as `KIND NAME`, before any comma.
     pub(crate) fn concealed(&self, rejection: Rejection) -> Rejection {
         let is_hidden = |kind: Kind, name: &str| {
             let mut named = self.state.resources_of(kind).filter(|it| it.name.as_str() == name);
@@ -141,7 +141,7 @@ impl Call {
                 Rejection::InUse { subject, by }
             }
             Rejection::DiskNeeded { disk, volume, is_faulty } if is_hidden(Kind::Volume, volume.as_str()) => {
-                // The remedy has the volume as an argument, so a placeholder stands for it.
+                // Use a placeholder, because the suggested command takes the volume's name as an argument.
                 let volume = Name::new("VOLUME").expect("letters are a name");
                 Rejection::DiskNeeded { disk, volume, is_faulty }
             }
@@ -190,13 +190,14 @@ impl Call {
     }
 }
 
-/// Whether resources of any project can use it.
+/// Whether resources of any project can use the subject.
 fn is_shared(subject: Subject) -> bool {
     let is_of_city = matches!(subject, Subject::Resource(key) if key.kind.about().is_of_city);
     is_of_city || matches!(subject, Subject::Node(_) | Subject::Image(_))
 }
 
-/// Includes the command that detaches the volume, if only its VM holds it.
+/// Builds the problem for a volume in use. If only its VM uses it, the remedy has the command that detaches
+/// it.
 fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let subject = Subject::Resource(key);
     let problem = with_name(state, subject, rejection);
@@ -241,7 +242,7 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
     Problem { detail, remedy: remedy.or(problem.remedy.clone()), ..problem }
 }
 
-/// Includes the command that unbinds the database from an application.
+/// Builds the problem for a database in use, with the command that unbinds it from an application.
 fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let problem = with_name(state, Subject::Resource(key), rejection);
     let app = state.users_of(key).find(|user| App::of(&user.spec).is_some());

@@ -34,11 +34,11 @@ pub trait Scoped: Sized {
     fn is_public(&self) -> bool {
         false
     }
-    /// It is kept only because the trash needs it.
-    /// Other projects that see it.
+    /// The other projects that can see this object.
     fn shared_with(&self) -> Vec<ProjectId> {
         Vec::new()
     }
+    /// Whether the object is retained only because the trash needs it.
     fn is_deleted(&self) -> bool {
         false
     }
@@ -113,7 +113,8 @@ impl Call {
             }
             super::Identity::User { grants, token, .. } => {
                 let may = |project: &ProjectId| self.allowed(action, Scope::Project(*project));
-                // An administrator needs no role in the project of their token.
+                // For a token that is limited to a project, check that project: an administrator may have no
+                // role in it.
                 let only = token.and_then(|token| token.limits.project);
                 let projects: Vec<ProjectId> =
                     only.map_or_else(|| grants.keys().copied().collect(), |it| vec![it]);

@@ -47,7 +47,8 @@ pub struct Permit {
     accesses: Arc<Mutex<Vec<(Actor, Command)>>>,
 }
 
-/// The slot in which a request leaves its [`Permit`] for the surrounding frame, which ends an upload.
+/// Passes a request's [`Permit`] out to the surrounding middleware, which aborts an upload when the
+/// permission is withdrawn.
 #[derive(Clone, Default)]
 pub(crate) struct PermitSlot(pub(crate) Arc<OnceLock<Permit>>);
 

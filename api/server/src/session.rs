@@ -58,7 +58,8 @@ pub(crate) fn clear_cookie() -> HeaderValue {
     format!("{SESSION_COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0").try_into().expect("it is plain text")
 }
 
-/// Only a holder of the cookie's value can compute the CSRF token, and the token does not reveal that value.
+/// Derives the CSRF token from the session cookie. Only a holder of the cookie can compute it, and it does
+/// not reveal the cookie.
 pub(crate) fn csrf_token(token: &str) -> String {
     BASE64URL_NOPAD.encode(&Sha256::new().chain_update("scp csrf token 1\0").chain_update(token).finalize())
 }
@@ -121,7 +122,7 @@ fn cross_origin(detail: &str) -> Problem {
 #[derive(Default)]
 pub struct Logouts {
     pending: Mutex<BTreeSet<SessionId>>,
-    /// Held during a logout by an API token, so that the next one counts it against their limit.
+    /// Serialises logouts by API tokens, so that each one sees the previous when checking their limit.
     pub of_programs: tokio::sync::Mutex<()>,
 }
 
@@ -147,7 +148,7 @@ pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<O
     }
     let (report, first_attempt) = tokio::sync::oneshot::channel();
     let server = server.clone();
-    // A task, so that a browser that is closed meanwhile does not cancel the logout.
+    // Use a separate task, so that closing the browser does not cancel the logout.
     tokio::spawn(async move {
         let request = RequestId(Uuid::now_v7());
         let Err(mut reason) = commit(&server, request, actor, &end).await else {
@@ -197,7 +198,7 @@ async fn store(server: &Server, actor: Actor, end: EndSession) -> io::Result<()>
         file.write_all(&serde_json::to_vec(&(actor, end))?)?;
         file.as_file().sync_all()?;
         file.persist(path)?;
-        // The directory may be new too.
+        // Also sync the parent, because the directory itself may be new.
         dir.ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
     })
     .await?
@@ -213,7 +214,7 @@ async fn retry(server: Server, request: RequestId, actor: Actor, end: EndSession
     }
     server.shared.logouts.pending().remove(&end.session);
     if let Some(path) = logout_file(&server, &end) {
-        // A file that remains only repeats the logout after the next restart.
+        // Ignore a failure: a leftover file only repeats the logout after the next restart.
         let _ = tokio::fs::remove_file(path).await;
     }
 }

@@ -41,9 +41,9 @@ pub struct Options {
     pub idle_timeout: Duration,
     /// Serve `/metrics` to anybody: for a scraper within the operators' own network.
     pub open_metrics: bool,
-    /// Raw packages are kept and unpacked here, in files without names.
+    /// Directory in which uploaded packages are stored and unpacked, as unnamed files.
     pub staging_dir: PathBuf,
-    /// Stores the logouts that wait for a quorum. None: a restart forgets them.
+    /// Directory for the logouts that wait for a quorum. If `None`, a restart forgets them.
     pub logouts_dir: Option<PathBuf>,
     /// Starts the process that reads tenants' files. If `None`, a thread of this process reads them.
     pub reader: Option<reader::Program>,

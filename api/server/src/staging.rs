@@ -29,7 +29,8 @@ use crate::v1::Problem;
 /// Total space for all archives, including those still arriving. Each counts as at least [`SMALLEST_MIB`].
 const ROOM_MIB: usize = 4096;
 const SMALLEST_MIB: u64 = 32;
-/// Limited because each reader takes a core, and a few copies of the unpacked package on disk.
+/// Maximum concurrent package readers. Each takes a core, and disk space for a few copies of the unpacked
+/// package.
 const READERS_MAX: usize = 2;
 /// Number of temporary copies: each reader's unpacked, repacked (as a WAR) and compressed form.
 const COPIES: u64 = 3 * READERS_MAX as u64;

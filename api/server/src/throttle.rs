@@ -25,8 +25,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const FORGET: Duration = Duration::from_secs(15 * 60);
 const CODE_WAIT_MAX: Duration = Duration::from_secs(3600);
 const CODE_FORGET: Duration = Duration::from_secs(24 * 3600);
-/// Wait after failed binds. It is longer than the ten minutes after which Windows forgets failed logins by
-/// default.
+/// Lockout after failed LDAP binds. It is longer than the ten minutes after which Windows forgets failed
+/// logins by default.
 const BIND_WAIT: Duration = Duration::from_secs(11 * 60);
 /// Maximum number of keys remembered, which takes a few megabytes. When full, the key whose last failure is
 /// oldest is evicted.
@@ -75,7 +75,8 @@ pub(crate) fn too_many(what: &str, wait: Duration) -> Problem {
     Problem { retry_after_s: Some(seconds as u64), ..problem }
 }
 
-/// The addresses that count as one client: a client with one IPv6 address has 2^64 of them.
+/// Reduces an address to the prefix that counts as one client, because a client with one IPv6 address
+/// controls 2^64 of them.
 pub(crate) fn origin(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(address) if address.to_ipv4_mapped().is_none() => {

@@ -55,7 +55,8 @@ pub(crate) enum Purpose {
     Bearer = 1,
     Session = 2,
     Keystone = 3,
-    /// Accepted only in exchange for a bearer token, with the verifier from which its id derives.
+    /// An approved command-line login. It is accepted only in exchange for a bearer token, together with the
+    /// verifier from which its id is derived.
     Approval = 4,
 }
 
@@ -86,7 +87,8 @@ impl Claims {
         }
     }
 
-    /// Whether its login's code is not recorded. Its id is then a UUID of version 8.
+    /// Whether the city has not recorded the TOTP code of this token's login. Such a token's id is a UUID of
+    /// version 8.
     pub(crate) fn is_provisional(&self) -> bool {
         self.id.get_version() == Some(Version::Custom)
     }
@@ -167,7 +169,7 @@ fn signed(cluster: &dyn Cluster, payload: &[u8; PAYLOAD_BYTES], scoped: Option<S
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unverified {
     pub claims: Claims,
-    /// Present in exactly the tokens of Keystone.
+    /// Set for Keystone tokens, and only for those.
     pub scoped: Option<Scoped>,
     payload: [u8; PAYLOAD_BYTES],
     signature: [u8; 64],

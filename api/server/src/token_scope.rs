@@ -38,7 +38,8 @@ pub struct Scoped {
     /// One bit for each of Keystone's authentication methods.
     pub methods: u8,
     pub scope: TokenScope,
-    /// The application credential. The token has its limits, and ends with it.
+    /// The application credential (API token) used to log in. This token inherits its limits, and expires
+    /// with it.
     pub api_token: Option<ApiTokenId>,
 }
 

@@ -85,11 +85,12 @@ pub(crate) fn recovery_hash(code: &str) -> scp_model::Digest {
     )
 }
 
-/// Whether the whole city knows that a login's code is used.
+/// Whether the city has recorded that a login's TOTP code is used up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Recorded,
-    /// Only this node does, so the login is valid only here, and only until the city commits again.
+    /// Only this node knows that the code is used, so the login is valid only here, and only until the city
+    /// commits again.
     Provisional,
 }
 
@@ -129,7 +130,8 @@ impl Codes {
             )
             .remedy("Log in with the current code, or with a recovery code: scpctl login --code CODE"));
         };
-        // A new password lifts the delay that somebody with the old one has caused.
+        // Include the password hash in the throttle's key, so that a new password lifts a delay caused by
+        // somebody who knew the old one.
         let key = Sha256::new().chain_update(user.id.0).chain_update(&user.password_hash).finalize();
         let (key, anywhere) = (HEXLOWER.encode(&key), Ipv4Addr::UNSPECIFIED.into());
         self.throttle.attempt(&key, anywhere).map_err(|wait| too_many("wrong codes for this user", wait))?;
@@ -145,7 +147,7 @@ impl Codes {
         Ok(standing)
     }
 
-    /// The time step of a code that this node has not seen in use.
+    /// Returns the time step of a TOTP code, unless the code has been used before.
     fn new_step(
         &self,
         cluster: &dyn Cluster,
@@ -166,7 +168,8 @@ impl Codes {
                 .remedy(format!("Check the authenticator's clock. If it is lost, {reset}"))
         })?;
         let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
-        // Relative to `step`, which is at most one after the current step: whatever is dropped has expired.
+        // Forget old codes. `step` is at most one ahead of the current step, so everything that is dropped
+        // has expired.
         *used = used.split_off(&(step.saturating_sub(2), UserId::from_u128(0)));
         let is_new = user.second_factor.accepts(UsedCode::Step(step)) && used.insert((step, user.id));
         is_new.then_some(step).ok_or_else(used_already)
@@ -176,7 +179,8 @@ impl Codes {
 async fn record(cluster: &dyn Cluster, used: UseSecondFactor, address: IpAddr) -> Result<Standing, Problem> {
     let (request, actor) = (RequestId(Uuid::new_v4()), Actor::User(used.user, Some(address.to_canonical())));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };
-    // Without a leader, the login has waited for one already, and its client gives up after ten seconds.
+    // Without a leader, wait only briefly: the login has already waited for one, and its client gives up
+    // after ten seconds.
     let within =
         if cluster.agreement().leader.is_some() { RECORDED_WITHIN } else { Duration::from_millis(500) };
     match timeout(within, cluster.propose(proposal)).await {

@@ -6,7 +6,8 @@ use scp_model::operation::Workflow;
 
 use crate::{Server, operations::Run, v1::Problem};
 
-/// Its requests pass the same middleware as those of `/v1`: limits, metrics and the audit of refusals.
+/// Another API that is implemented on top of `/v1`. Its requests pass the same middleware: limits, metrics
+/// and the audit of refusals.
 #[async_trait]
 pub trait Translation: Send + Sync + 'static {
     /// `v1` has the routes of `/v1`, without the middleware around them.
@@ -17,7 +18,7 @@ pub trait Translation: Send + Sync + 'static {
     fn is_transfer(&self, method: &Method, route: &str) -> bool;
     /// The message of an error response that is not finished yet.
     fn error_message<'a>(&self, response: &'a Response) -> Option<&'a str>;
-    /// Gives the response for a path that it [serves](Self::serves) this API's error body and headers.
+    /// Adds this API's error body and headers to the response for a path that it [serves](Self::serves).
     async fn finish(&self, path: &str, response: Response, request_id: &str) -> Response;
     /// Whether operations of this kind are this API's.
     fn executes(&self, kind: &str) -> bool;

@@ -26,7 +26,7 @@ const REST_BYTES_MAX: usize = 1 << 30;
 /// A client that is silent for this long has given up, or is waiting for the response.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// A body that is returned to its owner when it is dropped before its end.
+/// A request body that is handed back to the listener if the handler drops it before its end.
 struct Lent {
     body: Option<Incoming>,
     version: Version,

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::text::clean;
 
-/// How `scpctl` ends. The numbers are part of its interface (docs/cli.md).
+/// The exit codes of `scpctl`. The numbers are part of its interface (docs/cli.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exit {
     /// The operation was tried and failed.

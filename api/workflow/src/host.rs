@@ -36,7 +36,8 @@ pub trait Host: Sync {
     fn extend_wait(&self, seconds: u64);
     /// Reboots a server once, however many attempts call this, and waits until it is back. Publishes the operation.
     async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot>;
-    /// Runs a job. `file` is its input. For an output it is the path in `scpctl`, and a runner ignores it.
+    /// Runs a job with `file` as its input. For a job with output, `file` is the path that `scpctl` writes
+    /// to; an operation's runner ignores it.
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome>;
 
     fn attempt(&self) -> Option<Attempt> {
@@ -48,17 +49,18 @@ pub trait Host: Sync {
         None
     }
 
-    /// Saves a short value, which must be no secret. Fails if the operation was cancelled or has another runner.
+    /// Saves a checkpoint for later attempts. The value must be short and not secret. Fails if the operation
+    /// was cancelled or has another runner.
     async fn save(&self, _name: &str, _value: &str) -> Result<()> {
         Ok(())
     }
 
-    /// From now on, the operation is neither cancelled nor undone.
+    /// Marks the point of no return: from now on, the operation can be neither cancelled nor undone.
     async fn publish(&self) -> Result<()> {
         Ok(())
     }
 
-    /// A client whose changes publish the operation in the same commit.
+    /// A client whose changes also mark the operation's point of no return, in the same commit.
     async fn publishing_client(&self) -> Result<&Client> {
         self.client().await
     }
@@ -68,7 +70,7 @@ pub trait Host: Sync {
         false
     }
 
-    /// Whether an earlier attempt has published the operation.
+    /// Whether an earlier attempt has passed the operation's point of no return.
     fn was_published(&self) -> bool {
         false
     }

@@ -14,8 +14,8 @@ pub const POLL: Duration = Duration::from_secs(1);
 pub const LINES_MAX: u64 = 5_000;
 /// Overlap of each request with the previous one, because nodes write their lines late.
 const OVERLAP_US: u64 = 10_000_000;
-/// Time window of a request. Requests for more than the last minute are audited, and the rest of that minute
-/// allows for this machine's clock skew.
+/// How far back a request reaches. It stays below one minute, because requests for older lines are audited.
+/// The margin allows for this machine's clock skew.
 const WINDOW_US: u64 = 40_000_000;
 
 /// Reads a log repeatedly, and returns each line once.

@@ -40,7 +40,7 @@ pub fn field_line(invalid: &InvalidField) -> String {
     format!("{}: {}", invalid.field, invalid.why)
 }
 
-/// For these codes the API's remedy speaks of headers and parameters, which `scpctl` sets itself.
+/// Replaces the API's remedy for codes where it mentions headers or parameters that `scpctl` sets itself.
 fn own_remedy(code: &str) -> Option<String> {
     let text = match Code::ALL.iter().find(|known| known.text() == code)? {
         Code::NoQuorum => {
@@ -56,7 +56,7 @@ fn own_remedy(code: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// The detail says what happened; a problem without one still has its title.
+/// Returns the problem's detail, or its title if it has no detail.
 fn sentence(problem: &Problem) -> String {
     let text = if problem.detail.is_empty() { &problem.title } else { &problem.detail };
     text.trim_end_matches('.').to_owned()
@@ -72,7 +72,7 @@ fn default_remedy(status: u16) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// An answer of the local socket that is not a success.
+/// Converts an error response of the local socket.
 pub fn from_body(status: u16, body: &[u8]) -> Error {
     match serde_json::from_slice::<Problem>(body) {
         Ok(problem) => from_problem(problem),

@@ -150,7 +150,8 @@ pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
         }
     };
     for route in &push.change.add_routes {
-        // The city's CA signs meanwhile, so the release is of use without it.
+        // Only warn if no certificate can be ordered. The city's CA signs one meanwhile, so the release still
+        // works.
         if let Ok(Route { host: name, .. }) = route.parse()
             && let Err(error) = provide_certificate(&name, app.project.as_ref(), None, host).await
         {
@@ -253,7 +254,7 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let existing = client.get_resource::<Database>(name, owner.project.as_deref()).await;
     let Some(engine) = wanted.engine else { return Ok(existing.map(drop)?) };
     let existing = found(existing)?;
-    // All major versions have two digits, so they compare as texts.
+    // All major versions have two digits, so string comparison is correct.
     let versions = existing.as_ref().and_then(|it| it.spec.version.as_ref()).zip(wanted.version.as_ref());
     if let Some((present, needed)) = versions.filter(|it| it.0 < it.1) {
         host.say(format!("warning: the database {name} has version {present}, and the application expects a later one: scpctl db upgrade {name} --to {needed}"));

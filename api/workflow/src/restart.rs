@@ -17,8 +17,8 @@ use crate::{
     wait::{SLOW_WORK_S, drain, until},
 };
 
-/// Maximum number of stale replicas in the checkpoint. The restart waits for any further ones that were stale
-/// before it.
+/// Maximum already stale replicas that the checkpoint records. The restart waits for any beyond this number
+/// to resync, although they were stale before it.
 const STALE_MAX: usize = 1000;
 
 /// Drains a node, reboots its server, and returns it to service.
@@ -36,7 +36,7 @@ pub struct NodeRestart {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reboot {
     Complete,
-    /// The host is `scpctl` on that server, and ends with it.
+    /// The reboot was requested but cannot be awaited, because `scpctl` runs on that server.
     Ordered,
 }
 
@@ -67,7 +67,7 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
     };
     let cordoned = format!("{name} takes no VMs until: scpctl node uncordon {name}");
     let reboot = match steps.await {
-        // Without an operation, nothing ends the drain.
+        // Without an operation, nothing undoes the drain, so tell the user that the node stays cordoned.
         Err(error) if drains && host.attempt().is_none() => return Err(error.because(cordoned)),
         outcome => outcome?,
     };
@@ -176,7 +176,7 @@ fn voters(nodes: &[v1::Node]) -> impl Iterator<Item = &v1::Node> {
     nodes.iter().filter(|node| matches!(node.role, NodeRole::Leader | NodeRole::Voter))
 }
 
-/// Whether the voters that are up are no majority without this node.
+/// Whether the city would lose its quorum without this node.
 pub fn is_needed_to_agree(nodes: &[v1::Node], id: &str) -> bool {
     let left = voters(nodes).filter(|voter| voter.id != id && voter.phase != NodePhase::Down);
     voters(nodes).any(|voter| voter.id == id) && left.count() * 2 <= voters(nodes).count()
@@ -191,7 +191,7 @@ pub fn has_others(nodes: &[v1::Node], id: &str) -> bool {
 fn needed(node: &str, volumes: &[v1::Resource<Volume>], databases: &[v1::Resource<Database>]) -> Vec<String> {
     let volumes = volumes.iter().filter(|volume| {
         let copies = &volume.spec.replicas;
-        // A volume that wants only one replica gets no other.
+        // Exclude volumes with only one wanted replica, which never get a second.
         copies.iter().any(|copy| copy.node.id == node)
             && volume.spec.wanted_replicas > 1
             && !copies.iter().any(|copy| copy.node.id != node && copy.up && copy.in_sync)

@@ -29,7 +29,7 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Polling interval of `log --follow`.
 const FOLLOW: Duration = Duration::from_secs(1);
 
-/// A guest that has ended or moved is waited for this long: longer than a server's death and a start elsewhere.
+/// How long to wait for a guest that has stopped or moved. It is longer than a failover to another server.
 const AGAIN_WITHIN: Duration = Duration::from_secs(90);
 
 /// Who ended a console.
@@ -98,7 +98,7 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
                         app.out.talk(format!("\nVM {vm} runs again."));
                         return Ok(Some(console));
                     }
-                    // The console ended because the user lost the role for it.
+                    // Give up if the console ended because the user lost the permission for it.
                     Err(error) if error.exit == Exit::Denied => return Err(error),
                     Err(_) => {}
                 }
@@ -144,7 +144,8 @@ async fn relay(
             received = output.receive() => match received {
                 Ok(Some(bytes)) => out.raw(&bytes)?,
                 Ok(None) => return Ok(Ended::ByGuest),
-                // The VM's server may be lost, and the VM may run elsewhere.
+                // Treat a broken connection like a stopped guest: its server may have failed, and the VM may
+                // start elsewhere.
                 Err(_) if keys.interactive => return Ok(Ended::ByGuest),
                 Err(error) => return Err(closed(error)),
             },

@@ -144,7 +144,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
             Ok(mut vm) => {
                 app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
                 tell_hostname(&vm.name, app.out);
-                // Release 0.3 ignores the query.
+                // Release 0.3 ignores the `protect` parameter, so set the protection separately.
                 if order.protect && !vm.protected {
                     deletion::protect(app, "vms", &vm.id, &vm.name, true).await?;
                     vm.protected = true;
@@ -261,7 +261,8 @@ fn ports(order: &Create) -> Vec<v1::VmPort> {
     }
 }
 
-/// Users who know ssh may give the key, or its file, where the keypair's name in the city is needed.
+/// Refuses a public key, or its file name, where the name of a keypair is expected. Users who know ssh make
+/// this mistake.
 fn is_name_of_keypair(text: &str) -> Result<()> {
     let path = Path::new(text);
     if scp_model::Name::new(text).is_ok() || sshkey::read_public(path).is_err() {

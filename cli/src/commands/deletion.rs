@@ -81,7 +81,7 @@ pub async fn confirm(
     let mut deletions = Vec::new();
     for target in targets {
         if target.is_protected {
-            // The city would refuse it too, but only after the question and the deletions before it.
+            // Fail now. The city would refuse too, but only after the prompt and the earlier deletions.
             return Err(refusal(noun, target));
         }
         let settings = settings(app, &target.project.id).await?;

@@ -25,7 +25,8 @@ const ID_DIGITS: usize = 8;
 /// How long to wait for the format level. A new city raises it within its first second.
 const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Number of quick polls. A dealing takes a fraction of a second, and no event announces it.
+/// Number of quick polls. Distributing the city's secret takes a fraction of a second, and no event announces
+/// it.
 const QUICK_CHECKS: u32 = 10;
 const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
                              are lost, encrypted data cannot be read without it.";
@@ -88,7 +89,8 @@ pub struct WithCode<T> {
     pub recovery_code: Option<String>,
 }
 
-/// The code has already been shown: nothing is ever encrypted under a code that nobody has seen.
+/// Activates a recovery code, and waits until it is in force. The caller must have shown the code already, so
+/// that nothing is encrypted under a code that nobody has seen.
 async fn put_in_force(
     app: &App,
     client: &Client,
@@ -224,7 +226,8 @@ pub fn state(state: v1::EncryptionState) -> String {
     .into()
 }
 
-/// For `volume show`: a volume encrypts what is written to it, and not the image under it.
+/// Formats the encryption state for `volume show`. A volume encrypts what is written to it, but not the image
+/// under it.
 pub fn state_over(own: v1::EncryptionState, image: Option<&v1::Reference>) -> String {
     match image.filter(|_| own == v1::EncryptionState::Encrypted) {
         Some(image) => format!("only new writes; the data from image {} is not", image.name),

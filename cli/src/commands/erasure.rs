@@ -62,7 +62,7 @@ async fn start(client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
     let project = match client.get_project(&args.name).await.map_err(CliError::from) {
         Err(error) if error.exit == Exit::NotFound => {
             let query = v1::ServiceBackupsQuery { project: Some(args.name.clone()), ..Default::default() };
-            // This finds a deleted project only if it has backups.
+            // Check for remaining backups. This query finds a deleted project only if it has some.
             let error = match client.service_backups(&query).await {
                 Ok(_) => error
                     .because("it is deleted, but still has backups")

@@ -58,7 +58,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             app.out.line(event, line)?;
         }
         query.after = Some(page.after);
-        // The newest page is the last one; "more" counts only when going forward.
+        // A query for the newest events has only one page; `more` matters only when paging forward.
         if query.newest || !page.more {
             break;
         }

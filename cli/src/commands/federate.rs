@@ -208,7 +208,7 @@ fn other_party(document: &str, own: &str) -> Option<(String, String)> {
     [party("accepted"), party("offered")].into_iter().flatten().find(|(city, _)| city != own)
 }
 
-/// Never overwrites an existing file, which may be the only signed copy.
+/// Writes a treaty file. Never overwrites an existing file, which may be the only signed copy.
 fn write_new(path: &Path, text: &str) -> Result<()> {
     let made = fs::File::options().write(true).create_new(true).open(path);
     let written = made.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));

@@ -210,7 +210,8 @@ async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
     upload(app, &parts, given, about).await
 }
 
-/// Only its name distinguishes a truncated fixed VHD from a raw disk.
+/// Checks that a file named `.vhd` has its footer. Only the name distinguishes a truncated fixed VHD from a
+/// raw disk.
 fn has_vhd_footer(file: &Path, given: &Path) -> Result<()> {
     if !given.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("vhd")) {
         return Ok(());
@@ -351,8 +352,8 @@ pub(super) fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     }
 }
 
-/// Fails if the file is still being written. A writer can be invisible: on another machine, of another user,
-/// or one that reopens the file for each block.
+/// Fails if the file is still changing. This catches writers that cannot be seen: on another machine, of
+/// another user, or reopening the file for each block.
 async fn is_at_rest(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     match writer::changes(file, meta).await.map_err(|error| CliError::file(file, &error))? {
         false => Ok(()),

@@ -118,7 +118,7 @@ pub struct Server {
 
 impl Server {
     fn daemon(&self, app: &App) -> Result<Daemon> {
-        // `scpd` runs in a different working directory from the user's.
+        // Make the paths absolute, because `scpd` has a different working directory.
         let absolute = |path: &Option<PathBuf>| {
             let path = path
                 .as_deref()
@@ -166,7 +166,8 @@ fn own_address(text: &str) -> std::result::Result<IpAddr, String> {
     })
 }
 
-/// A node's HTTPS is up once it has founded a city. A token is a convenience, and not worth a long wait.
+/// Timeout for getting a token after `init`. It is short, because HTTPS is already up by then, and the token
+/// is only a convenience.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(5);
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
@@ -229,7 +230,8 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     app.out.data(&shown, |it| show(&begun.city, it.recovery_code.as_deref()))?;
     let LocalBegunAgain { city, backup_of, lost } = &begun;
     remember(app, city, None).await;
-    // A given code is the backup's already, unless the backup is from before encryption was enabled.
+    // Enable encryption with the code. For a code that the user gave, this matters only if the backup
+    // predates encryption.
     if let Some(code) = given.or(shown_code) {
         encryption::enable_here(app, &code).await;
     }
@@ -294,7 +296,7 @@ async fn remember(app: &App, made: &LocalInitialised, password: Option<String>) 
                 context.token = Some(token.token);
                 context.token_expires_at = Some(token.expires_at.to_string());
             }
-            // The socket works without it; only --node needs it.
+            // Only warn: the socket works without a token, and only `--node` needs one.
             Err(error) => app.out.talk(format!("No token for --node yet ({error}); later: scpctl login")),
         }
     }

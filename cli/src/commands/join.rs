@@ -68,7 +68,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         Err(error) => return init::not_in_a_city(&status).and(Err(error)),
     };
     if joined.node_name.is_empty() {
-        // The node's own admission has not reached it yet.
+        // The node has not applied its own admission yet, so show its id instead of its name.
         joined.node_name = joined.node.clone();
     }
     for warning in &joined.warnings {
@@ -92,7 +92,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// Only the host of a link to a node's console is used, because servers connect at another port.
+/// Turns the argument into a mesh address. From a link to a node's console only the host is used, because
+/// servers connect at another port.
 pub fn mesh_address(text: &str) -> String {
     let found = address::read(text);
     let port = found.port.filter(|_| !found.is_link);

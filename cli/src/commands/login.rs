@@ -89,7 +89,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if status.as_ref().is_err_and(|error| error.code() == "second_factor_required") {
         app.out.talk("This city requires a second factor. Enable one: scpctl user totp secret; then: scpctl user totp enable");
     }
-    // Without a quorum, each request would wait in vain.
+    // Skip these requests without a quorum, because each would wait in vain.
     if !status.as_ref().is_err_and(|error| error.code() == "no_quorum") {
         learn_nodes(&client, &mut context).await;
         super::theft::warn_if_outdated(app, &client, context.ca.as_deref().unwrap_or_default()).await;
@@ -227,8 +227,8 @@ fn refused(mut error: CliError, user: &str) -> CliError {
     error
 }
 
-/// Learns further nodes to contact when the first is gone. Users who may not see machines keep their current
-/// list.
+/// Stores the addresses of further nodes, to contact when the first is down. Users who may not see nodes keep
+/// their current list.
 async fn learn_nodes(client: &Client, context: &mut Context) {
     if let Ok(nodes) = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await {
         for node in nodes {

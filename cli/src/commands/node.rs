@@ -134,7 +134,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 terminal::confirm(&question, *yes)?;
             } else if node.down.is_some() {
                 app.out.talk("It is down, so its removal loses any mail that is still in its queue.");
-                // Scripts for release 0.3 pass no --yes here.
+                // Ask only on a terminal, because scripts written for release 0.3 pass no `--yes` here.
                 if terminal::is_there() {
                     terminal::confirm(&format!("Remove {} for good?", node.name), *yes)?;
                 }

@@ -81,7 +81,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-/// In the first seconds of a city, its servers have no certificate that OpenStack's clients could verify.
+/// Fetches the CA certificate, waiting if necessary: in a city's first seconds, its servers have no
+/// certificate that OpenStack's clients could verify.
 async fn authority(app: &App) -> Result<Vec<u8>> {
     let client = app.client().await?;
     for _ in 0..CERTIFICATE_WAIT_S {
@@ -168,13 +169,13 @@ fn save(path: &Path, certificate: &[u8]) -> Result<String> {
 fn protect_stdout() {
     let Ok(file) = std::io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
     if file.metadata().is_ok_and(|metadata| metadata.is_file()) {
-        // Some file systems have no modes.
+        // Ignore a failure, because some file systems have no permission modes.
         let _ = file.set_permissions(Permissions::from_mode(0o600));
     }
 }
 
 fn clouds_yaml(cloud: &Cloud) -> String {
-    // A JSON string is a YAML string.
+    // Quote as JSON, because a JSON string is also a valid YAML string.
     let text = |text: &str| serde_json::Value::from(text).to_string();
     let lines = [
         "clouds:".to_owned(),

@@ -133,7 +133,7 @@ pub(crate) async fn follow<T>(
 
 /// Follows an operation although the city may be unavailable for a whole wait, as when one of two servers restarts.
 pub(crate) async fn follow_through_outages(operation: Operation, app: &App) -> Result<Operation> {
-    // A client gives up after four of its deadlines.
+    // A client gives up after four deadlines, so use a quarter of the wait limit.
     let deadline = app.deadline().max(app.wait_limit() / 4);
     follow(app, async |client| client.clone().with_deadline(deadline).wait_for_operation(operation).await)
         .await
@@ -169,7 +169,7 @@ struct Shown<'a> {
     app: &'a App,
     bar: Option<ProgressBar>,
     last: Option<Operation>,
-    /// When the operation was last seen not to wait.
+    /// When the operation was last seen working rather than waiting.
     working_at: Instant,
 }
 

@@ -71,8 +71,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// Returns advice on the city's secret, which is not dealt again while a lost server is still a member of a
-/// small city.
+/// Returns advice about the city's secret. In a small city, its shares are not redistributed while a lost
+/// server is still a member.
 fn advice_on_keys(encryption: &scp_client::v1::Encryption) -> Option<&'static str> {
     let servers = &encryption.servers;
     let shares_left = servers.iter().filter(|server| server.holds_share && server.unlocked.is_some()).count();

@@ -50,7 +50,7 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     } else {
         app.out.talk(off(name, has_others, &all_vms(client, &server).await?));
     }
-    // A drain hands its vote to another node.
+    // Warn only without a drain, because a drain hands the node's vote to another node.
     if !drains && is_needed_to_agree(&nodes, &server.id) {
         app.out.talk(format!("Nothing in the city can be changed until {name} is back."));
     }
@@ -64,7 +64,8 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if is_here {
         app.out.talk(format!("{name} is this server. When it is back: scpctl operation wait {id}"));
     }
-    // On the server itself, the command succeeds before the reboot kills it.
+    // On the server itself, return once the reboot is requested, so that the command succeeds before the
+    // reboot kills it.
     let ordered = async {
         while !client.get_operation(&id).await.is_ok_and(|it| it.report.notes.contains(&note)) {
             sleep(LOOK / 10).await;

@@ -35,7 +35,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let client = app.client().await?;
     let vm = client.get_vm(&args.name, app.within(&args.name).as_deref()).await?;
     let tunnel = Tunnel::open(args.listen.unwrap_or(0)).await?;
-    // A refusal is reported now, not when a viewer connects.
+    // Connect once now, so that a refusal is reported immediately and not when a viewer connects.
     let _ = client.screen(&vm.id, None).await?.input.close().await;
     let port = tunnel.port;
     app.out.talk(format!(

@@ -38,8 +38,8 @@ const USERS: [(&str, &str); 12] = [
 
 /// A guest that does not listen after this time is assumed not to listen at all.
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
-/// Deadline for connecting. A node tries each address of a silent guest for seconds before it responds, which
-/// with the usual deadline would look like an unreachable node.
+/// Deadline for connecting. A node tries each address of an unresponsive guest for seconds before it answers,
+/// which with the usual deadline would look like an unreachable node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]

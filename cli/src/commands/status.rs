@@ -15,8 +15,8 @@ use crate::{
     output::{clean, mib, table},
 };
 
-/// How long to wait for probe results. A server replies before a slow service has responded. After this time
-/// the service has responded, or counts as down.
+/// How long to wait for probe results. A server replies before a slow service has responded; after this time,
+/// the service has either responded or counts as down.
 const VERDICT_WITHIN: Duration = Duration::from_secs(9);
 const VERDICT_POLL: Duration = Duration::from_millis(500);
 
@@ -42,7 +42,8 @@ pub async fn run(_: &Args, app: &App) -> Result<()> {
     app.out.data(&status, |status| render(status, &nodes))
 }
 
-/// Whether services are unchecked although their servers answer. Those of an earlier release do not degrade the city.
+/// Whether the city is degraded only because some probes have not finished, although all servers answer.
+/// Unchecked services on servers of an earlier release do not degrade the city.
 fn awaits_probes(status: &v1::Status) -> bool {
     let mut problems = status.services.iter().flat_map(|services| &services.problems);
     status.health == v1::Health::Degraded

@@ -93,7 +93,7 @@ fn first_body(pem: &str) -> String {
 fn trust(app: &App, certificates: &str) -> Result<()> {
     let mut store = app.store()?;
     let Some((name, context)) = store.find(app.global.context.as_deref())? else { return Ok(()) };
-    // `--socket` and `SCP_CA` may lead to another city than the context's.
+    // Update the context only if it is this city's: `--socket` and `SCP_CA` may lead to another city.
     let is_of_city =
         |known: &String| certificates.split_whitespace().collect::<String>().contains(&first_body(known));
     if context.ca.as_ref().is_some_and(|known| known != certificates && is_of_city(known)) {
@@ -104,7 +104,8 @@ fn trust(app: &App, certificates: &str) -> Result<()> {
     Ok(())
 }
 
-/// The CAs that the context trusts. Root's context on a server first takes them from that server, which needs no proof.
+/// Returns the CAs that the context trusts. Root's context on a server first refreshes them from that server,
+/// which needs no verification.
 pub async fn trusted(app: &App, name: Option<&str>) -> Result<Option<String>> {
     let store = app.store()?;
     let Some((_, context)) = store.find(name)? else { return Ok(None) };

@@ -96,7 +96,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             for entry in entries {
                 found.push(find(app, entry, kind).await?);
             }
-            // Purging a VM purges its disks, which may be named too.
+            // Purge VMs last, because purging a VM also purges its disks, which may be named too.
             found.sort_by_key(|entry| !entry.volumes.is_empty());
             purge(app, &found, *yes).await
         }
@@ -142,7 +142,8 @@ async fn list(app: &App, query: v1::ListQuery) -> Result<Vec<TrashEntry>> {
 async fn find(app: &App, entry: &str, kind: &Kind) -> Result<TrashEntry> {
     let client = app.client().await?;
     let query = TrashQuery { project: app.within(entry), kind: kind.kind.clone() };
-    // A VM enters the trash when its server has stopped it. Without this, its name could mean an older entry.
+    // Wait for a VM that is being deleted, which enters the trash only once it has stopped. Otherwise its
+    // name could match an older entry.
     if kind.kind.as_deref().is_none_or(|kind| kind == "vm")
         && let Ok(vm) = client.get_vm(entry, query.project.as_deref()).await
         && vm.phase == v1::VmPhase::Deleting
@@ -199,7 +200,7 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
         }
         "volume" if app.global.wait => app.out.data(&wait::volume(app, client, id).await?, resource::show),
         "volume" => app.out.data(&client.get_resource::<Volume>(id, None).await?, resource::show),
-        // A kind of a later release.
+        // Ignore a kind that only a later release knows.
         _ => Ok(()),
     }
 }

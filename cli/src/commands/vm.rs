@@ -286,7 +286,7 @@ pub fn phase(phase: v1::VmPhase) -> &'static str {
     }
 }
 
-/// A VM's phase is unknown while its server is down.
+/// Returns a VM's phase for display, which is unknown while its server is down.
 pub fn known_phase(vm: &v1::Vm) -> &'static str {
     match vm.phase {
         v1::VmPhase::Starting | v1::VmPhase::Running | v1::VmPhase::Stopping if vm.node_down => "unknown",

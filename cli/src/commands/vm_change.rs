@@ -106,7 +106,8 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
     }
     let mut targets = Vec::new();
     for vm in &vms {
-        // An earlier request has decided where one that is being deleted goes, so nothing is promised.
+        // Promise nothing about the trash for a VM that is already being deleted: the earlier request decided
+        // that.
         let has_lasting_data = vm.phase != v1::VmPhase::Deleting && has_lasting_disk(client, vm).await?;
         let (id, name, project, is_protected) = (&vm.id, &vm.name, &vm.project, vm.protected);
         if vm.phase == v1::VmPhase::Running

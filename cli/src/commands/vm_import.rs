@@ -248,7 +248,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         let has = count(cards, "network card");
         return Err(CliError::usage(format!("the VM has {has}: give --network once for each at most")));
     }
-    // Cards are ordered by their ports' ids, and these ids ascend.
+    // NICs are ordered by their ports' ids, and UUIDs of version 7 ascend, so the order is kept.
     let port = |at: usize| v1::VmPort {
         id: Some(uuid::Uuid::now_v7().to_string()),
         network: order.network.get(at).cloned(),

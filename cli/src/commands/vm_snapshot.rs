@@ -102,7 +102,7 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
     }
     let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), name).await?;
     for disk in &snapshot.disks {
-        // A volume that replaces a deleted one is not reverted in place.
+        // Ignore a volume that is not found: one that replaces a deleted volume is not reverted in place.
         if let Err(error) = reverted(&disk.volume.id, app).await
             && error.exit != Exit::NotFound
         {

@@ -85,12 +85,13 @@ pub async fn fill_share(share: &str, archive: &Path, app: &App) -> Result<()> {
 
 /// Whether the city can run the workflow. Fails if it refuses the work itself.
 pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
-    // A directory of `pg_dump` cannot be uploaded, and the steps name what is wrong with an empty file.
+    // Run locally for a `pg_dump` directory, which cannot be uploaded, and for an empty file, whose error the
+    // local steps explain.
     let size = |file: &mut String| {
         files::path_of(file).metadata().ok().filter(|it| it.is_file() && it.len() > 0).map(|it| it.len())
     };
     let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
-    // Only an export works without a quorum.
+    // With `--stale`, run an export locally, because only that works without a quorum.
     let Some(size_bytes) = size_bytes.filter(|_| !(app.global.stale && is_export(request))) else {
         return Ok(false);
     };

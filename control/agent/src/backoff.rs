@@ -2,19 +2,20 @@
 
 use scp_model::{NodeId, Unit, backoff::Backoff, op::OpSubject};
 
-/// The first pause, in milliseconds: most of what fails once (a lock, a busy engine) is over by then.
+/// First retry delay, in milliseconds. Most transient failures (a lock, a busy engine) are over by then.
 pub const PAUSE_MS_MIN: u64 = 1_000;
 
-/// The longest pause, in milliseconds. Long enough that a thousand broken VMs cost next to nothing,
-/// short enough that what a person fixed runs again while they watch.
+/// Maximum retry delay, in milliseconds. Long enough that a thousand broken VMs cost almost nothing, and
+/// short enough that an administrator sees a fix take effect.
 pub const PAUSE_MS_MAX: u64 = 300_000;
 
-/// The longest pause for what a full or hung disk stops: replicas, heads, database members and paused guests. Services wait for them.
+/// Maximum retry delay for the units that a full or hung disk stops: replicas, heads, database members and
+/// paused guests. Services wait for them.
 pub(crate) const STORAGE_PAUSE_MS_MAX: u64 = 10_000;
 
-/// The pause after so many failures in a row: doubling from [`PAUSE_MS_MIN`] to [`PAUSE_MS_MAX`], less
-/// up to a quarter that depends on node, subject and count, so that what failed together is not tried
-/// again together. 0 failures: no pause.
+/// Returns the retry delay after `failures` consecutive failures, or 0 if there were none. It doubles from
+/// [`PAUSE_MS_MIN`] to [`PAUSE_MS_MAX`]. A jitter of up to a quarter, derived from node, subject and count,
+/// is subtracted so that ops that failed together are not retried together.
 pub(crate) fn pause_ms(node: NodeId, subject: OpSubject, failures: u32) -> u64 {
     let Some(doublings) = failures.checked_sub(1) else { return 0 };
     let whole = Backoff::from_millis(PAUSE_MS_MIN, PAUSE_MS_MAX).pause_ms(doublings);
@@ -30,7 +31,8 @@ pub(crate) fn pause_ms(node: NodeId, subject: OpSubject, failures: u32) -> u64 {
     whole - mix(id, u128::from(node.0) ^ (u128::from(failures) << 64)) % (whole / 4)
 }
 
-/// FNV-1a over both numbers: the same everywhere and forever, unlike the standard hasher.
+/// Hashes both numbers with FNV-1a. Unlike the standard hasher, it gives the same result on every node and in
+/// every release.
 pub(crate) fn mix(a: u128, b: u128) -> u64 {
     let bytes = a.to_le_bytes().into_iter().chain(b.to_le_bytes());
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {

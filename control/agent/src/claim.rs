@@ -3,21 +3,23 @@
 use scp_model::{Epoch, NodeId, Unit};
 use scp_state::State;
 
-/// What the state says of an instance that was found here.
+/// How the replicated state classifies a unit (a VM, replica, head, database member or instance) that was
+/// found on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// Placed here by this very grant, or being migrated here under this epoch.
+    /// The unit is placed on this node under this epoch, or is being migrated here under it.
     Ours,
-    /// It was granted once and is not any more: to be removed.
+    /// The placement was granted once and has ended, so the instance must be removed.
     Ended,
-    /// Granted after what our copy of the state knows. Left alone until it is caught up.
+    /// The epoch is newer than this node's copy of the state. The unit is left alone until the state has
+    /// caught up.
     Ahead,
-    /// The state knows nothing of it and never ordered it removed. Listed, and left alone.
+    /// The state does not know the unit and never ordered its removal. It is reported and left alone.
     Orphan,
 }
 
-/// Every grant is an index of the log and is given once: a state that is at or past an epoch and does
-/// not show it as granted here will never grant it again.
+/// Classifies a unit found on this node. Each epoch is a log index and is granted once, so a state that has
+/// reached the epoch without granting it to this node will never do so.
 pub(crate) fn claim(state: &State, me: NodeId, unit: Unit, epoch: Epoch) -> Claim {
     if epoch.0 > state.index {
         return Claim::Ahead;
@@ -31,7 +33,7 @@ pub(crate) fn claim(state: &State, me: NodeId, unit: Unit, epoch: Epoch) -> Clai
     }
     match state.grant(unit, me) {
         Some(granted) if granted == epoch => Claim::Ours,
-        // Never granted by this log: a city that was begun again under the same ids.
+        // This log never granted the epoch: the city was recreated with the same ids.
         Some(granted) if granted < epoch => Claim::Orphan,
         Some(_) | None => Claim::Ended,
     }

@@ -31,7 +31,7 @@ impl Round<'_> {
             else {
                 continue;
             };
-            // What is here of an earlier grant goes first.
+            // Remove the remains of an earlier placement first.
             if !self.is_removing(unit) {
                 self.member(resource, status);
             }
@@ -42,7 +42,7 @@ impl Round<'_> {
         }
     }
 
-    /// Has the member know its role. How far it is with it, it says by itself.
+    /// Sends the member its role. The member reports its progress itself.
     fn member(&mut self, resource: &Resource, status: &DatabaseStatus) {
         let (id, me) = (resource.id, self.me);
         let Some(epoch) = self.state.grant(Unit::Member(id), me) else { return };
@@ -113,7 +113,7 @@ fn built_versions(state: &State, database: &Database) -> BTreeSet<String> {
     recipes.filter(|it| state.root_archive(&(*it).into()).is_some()).map(|it| it.version.into()).collect()
 }
 
-/// Without what release 0.2 cannot read.
+/// Clears the fields of a member's fact that release 0.2 cannot read.
 fn as_of_second_level(mut fact: MemberFact) -> MemberFact {
     if let MemberRun::Serving { backup, .. } = &mut fact.run {
         backup.size_mib = 0;
@@ -121,14 +121,15 @@ fn as_of_second_level(mut fact: MemberFact) -> MemberFact {
     MemberFact { sequence: 0, health: MemberHealth::default(), ..fact }
 }
 
-/// Where databases are reached on this node: by guests, by members that follow, and by the API.
+/// The endpoints at which guests, replicas and the API reach databases on this node.
 pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
     let routers = network::networks_here(state, me);
     let databases = state.resources_and_trash_of(Kind::Database).filter_map(|resource| {
         let status = state.storage.databases.get(&resource.id).filter(|status| !status.is_dormant)?;
         let mut endpoint = endpoint(state, me, resource.id, Database::of(&resource.spec)?, status, &routers);
         if resource.is_trashed() {
-            // Its members reach each other, and no client reaches them. Its addresses may be another's by now.
+            // A database in the trash accepts no clients, because its addresses may belong to another
+            // resource by now. Its members still reach each other.
             endpoint.users.clear();
             endpoint.doors.clear();
         }
@@ -139,7 +140,8 @@ pub fn endpoints(state: &State, me: NodeId) -> Endpoints {
     Endpoints { databases: databases.collect(), nodes: nodes.collect(), barred: barred(state) }
 }
 
-/// Where backups may not be. Mostly everything is allowed, and then there is no entry.
+/// The nodes that may not store each database's backups. Usually everything is allowed, and there is no
+/// entry.
 fn barred(state: &State) -> BTreeMap<ResourceId, BTreeSet<NodeId>> {
     if state.residency.projects.is_empty() {
         return BTreeMap::new();
@@ -194,7 +196,7 @@ fn endpoint(
     }
 }
 
-/// Whether two states give the same endpoints, by a comparison of pointers; it may miss that they do.
+/// Whether two states yield the same endpoints. Compares pointers, so false negatives are possible.
 pub fn has_same_endpoints(a: &State, b: &State) -> bool {
     network::is_same(a, b)
         && a.storage.databases.ptr_eq(&b.storage.databases)

@@ -6,7 +6,8 @@ use scp_model::{DiskId, Op, Report, disk::DiskSeen};
 
 use crate::round::Round;
 
-/// So many whole observations have to miss a disk before it is said to be gone: one may have begun before it was added.
+/// Number of complete observations that must miss a disk before it is reported as gone. A single observation
+/// is not enough, because it may have begun before the disk was added.
 const MISSED_BY: u64 = 2;
 
 impl Round<'_> {

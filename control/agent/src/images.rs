@@ -17,16 +17,16 @@ use crate::{
     round::Round,
 };
 
-/// Failed fetches after which the scheduler is told, so that it can choose another node.
+/// Number of failed fetches after which the scheduler is notified, so that it can choose another node.
 pub const FETCH_TRIES: u32 = 4;
 
-/// An image that the state does not know is left alone for so long, in milliseconds: the node that
-/// takes an image in has it on disk before its record is committed, which is tried for ten seconds.
+/// Grace period for an image that the state does not know, in milliseconds. The importing node has the image
+/// on disk before its record is committed, and the commit is retried for ten seconds.
 pub const UNKNOWN_IMAGE_MS: u64 = 45_000;
 
-/// An image that the state holds to be here is told to be gone when so many whole observations ended
-/// without it. The first may have begun before it came: a node takes an image in, has it recorded as
-/// held, and only then looks around again.
+/// Number of complete observations that have to miss an image before it is reported as gone, if the state
+/// lists it here. The first may have begun before the image arrived: a node receives an image, has it
+/// recorded as held, and only then observes again.
 pub const GONE_OBSERVATIONS: u64 = 2;
 
 impl Round<'_> {
@@ -45,13 +45,14 @@ impl Round<'_> {
         }
         self.images_left();
         let world = self.world;
-        // Data for an image that is only registered is from an upload that is not committed.
+        // The image is registered without data, so the local data comes from an upload that is not committed.
         let unknown = |id: &ImageId| state.compute.images.get(id).is_none_or(|image| image.pending.is_some());
         let now = self.now;
         self.memory.missing_images.retain(|id, _| state.compute.images.contains_key(id));
         self.memory.unknown_images.retain(|id, _| unknown(id) && world.images.contains(id));
         for id in world.images.iter().copied().filter(unknown) {
-            // A runner commits its copy whenever the quorum returns.
+            // An operation on this node may still commit the image, however long the quorum is away, so
+            // restart the grace period.
             if state.operations.running_on(self.me).any(|it| it.may_store(id)) {
                 self.memory.unknown_images.insert(id, now);
             }
@@ -64,7 +65,8 @@ impl Round<'_> {
         }
     }
 
-    /// Copies that nobody wants here any more count as held until this is told.
+    /// Reports the images that this node has removed and no longer needs. Until that report, the state
+    /// records that the node holds their data.
     fn images_left(&mut self) {
         let wanted = |id: &ImageId| {
             self.state.compute.images.get(id).is_some_and(|image| image.replicas.contains_key(&self.me))
@@ -86,7 +88,8 @@ impl Round<'_> {
         }
     }
 
-    /// Whether the data under an image's id is from an attempt that was never committed, such as a fenced runner's.
+    /// Whether the local data under an image's id comes from an attempt that was never committed, for example
+    /// by an operation's runner that was then replaced.
     fn is_other_data(&self, image: &Image) -> bool {
         image.replicas.get(&self.me) != Some(&ReplicaStatus::Held)
             && self.world.image_digests.get(&image.id).is_some_and(|digest| *digest != image.content.digest)
@@ -104,9 +107,10 @@ impl Round<'_> {
             Some(ReplicaStatus::Assigned | ReplicaStatus::Failed { .. }) => {
                 self.queue_report(Report::ImageHeld { image: image.id });
             }
-            // Fetched for a VM before the scheduler asked for it.
+            // The image was fetched for a VM before the scheduler assigned it.
             None if self.is_used(image.id) => self.queue_report(Report::ImageHeld { image: image.id }),
-            // Ours may be the only copy.
+            // No node is recorded as having the image, so report this replica instead of dropping what may be
+            // the only one.
             None if image.holders().next().is_none() => {
                 self.queue_report(Report::ImageHeld { image: image.id })
             }
@@ -154,8 +158,8 @@ impl Round<'_> {
         }
     }
 
-    /// Nodes that have it, best first: up, in our zone, and then in an order that differs from node to
-    /// node and image to image, so that not all fetch from the same one.
+    /// Returns the nodes that have the image, best first: those that are up, then those in this zone. Ties
+    /// are broken differently for each node and image, so that not all nodes fetch from the same source.
     fn sources(&self, image: &Image) -> Vec<scp_model::NodeId> {
         let zone = self.state.nodes.get(&self.me).map(|node| &node.profile.zone);
         let mut holders: Vec<_> = image.holders().filter(|node| *node != self.me).collect();
@@ -170,8 +174,8 @@ impl Round<'_> {
         holders
     }
 
-    /// Drops our copy, unless something here may stand on it. Of an instance that the state does not
-    /// know, nobody knows what it stands on.
+    /// Removes this node's replica of an image, unless a local unit may be based on it. An orphan could be
+    /// based on any image.
     fn drop_image(&mut self, image: ImageId) {
         let uses =
             |id| self.state.compute.vms.get(id).is_some_and(|vm| vm.spec.images().any(|it| it == image));

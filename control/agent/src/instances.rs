@@ -19,7 +19,7 @@ use scp_state::{State, apps::AppRecord};
 
 use crate::{FailureClass, report, round::Round};
 
-/// Tries after which an instance that cannot be started has failed, so that its owner learns why.
+/// Number of failed starts after which an instance is reported as failed, so that its owner learns the cause.
 const START_TRIES: u32 = 4;
 
 impl Round<'_> {
@@ -46,7 +46,7 @@ impl Round<'_> {
             Some(InstanceRun::Succeeded) if instance.job == Job::Build => self.store_build(key),
             Some(run) => Some(run.clone()),
             None if instance.draining_since.is_some() => Some(InstanceRun::Starting),
-            // After a restart of the server it gets no requests until it is healthy again.
+            // After a restart of the server, the instance gets no requests until it is healthy again.
             None => self.start_instance(key, app, instance).or(Some(InstanceRun::Starting)),
         };
         if let Some(run) = seen.map(clipped).filter(|run| instance.is_news(run)) {
@@ -54,7 +54,7 @@ impl Round<'_> {
         }
     }
 
-    /// Answers with its failure, if it keeps failing.
+    /// Requests that a build's result is stored. Returns the failure if storing keeps failing.
     fn store_build(&mut self, key: InstanceKey) -> Option<InstanceRun> {
         match self.world.builds.get(&key) {
             Some(content) => self.queue_report(Report::Built { key, content: content.clone() }),
@@ -63,7 +63,8 @@ impl Round<'_> {
         self.given_up(key)
     }
 
-    /// Likewise.
+    /// Requests the start of an instance once its archives are on this node. Returns the failure if the start
+    /// keeps failing.
     fn start_instance(
         &mut self,
         key: InstanceKey,
@@ -89,7 +90,7 @@ impl Round<'_> {
     }
 }
 
-/// As the state keeps it.
+/// Truncates the message in `run` to the length that the state stores.
 fn clipped(run: InstanceRun) -> InstanceRun {
     match run {
         InstanceRun::Unhealthy(why) => InstanceRun::Unhealthy(report::message(why)),
@@ -130,11 +131,12 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     let routes = routes_seen_by(state, app);
     let mut hosts: Vec<String> = routes.iter().map(|route| route.host.clone()).collect();
     hosts.dedup();
-    // A build is used again with other databases and shares, so it sees none.
+    // A build gets no databases or shares, because its result is reused by releases that bind different ones.
     let has_services = instance.job != Job::Build;
     let is_live = app.status.live == Some(instance.release);
     let persistence = template.persistence.clone().filter(|_| has_services);
-    // The live release merges back after a failed one, and must start whatever that has left.
+    // After a failed rollout, the live release is merged back into the files. It must start whatever the
+    // failed release left there, so conflicts never stop it.
     let merge = persistence.as_ref().map(|it| if is_live { Conflicts::Keep } else { it.conflicts });
     let service = match instance.job {
         Job::Task(number) => app.status.tasks.get(&number)?.service.clone(),
@@ -164,7 +166,8 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     })
 }
 
-/// A test restore has no host name, and its code may accept only those of its original.
+/// The routes that an application is given as its own. A test restore has no host name, so it gets the routes
+/// of the original application: its code may accept no other names.
 fn routes_seen_by(state: &State, app: AppRecord<'_>) -> Vec<Route> {
     let original = match state.proof_of(Subject::Resource(app.resource.key())).map(|it| it.work.subject()) {
         Some(Subject::Resource(key)) => state.app(key.id),

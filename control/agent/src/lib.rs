@@ -77,12 +77,14 @@ pub use crate::{
     round::{ENDS_MAX, FETCHES_MAX, REMOVAL_STRICT_MS, REMOVAL_TRIES_STRICT, STARTS_MAX},
 };
 
-/// Less often is nothing to speak of: what an order waits for may be there a moment later.
+/// Minimum number of failed attempts before an op counts as failing. Earlier failures are normal, because a
+/// dependency may be ready a moment later.
 pub const FAILING_TRIES_MIN: u32 = 3;
-/// When more fails than that, it has one cause, and each of them tells it.
+/// Maximum number of failing ops that are reported. More failures than this have a common cause, which any of
+/// them shows.
 pub const FAILING_MAX: usize = 20;
 
-/// One node's agent. All that it remembers can be rebuilt: a new one converges to the same.
+/// One node's agent. All of its memory can be rebuilt: a new agent converges to the same state.
 #[derive(Debug, Clone)]
 pub struct Agent {
     me: NodeId,
@@ -92,27 +94,28 @@ pub struct Agent {
     pub is_shutting_down: bool,
 }
 
-/// How much the node's copy of the state is worth.
+/// How current the node's copy of the state is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Since this process started, and within the last few seconds, the copy was known to hold
-    /// everything committed (the leader confirmed it).
+    /// Since this process started, and within the last few seconds, the leader has confirmed that the local
+    /// state holds everything committed.
     CaughtUp,
-    /// It may be old. Nothing is started, since another node may own it by now, and nothing is told;
-    /// what any state ever ordered to be removed still is.
+    /// The local state may be outdated. Nothing is started, since another node may own it by now, and nothing
+    /// is reported. Removals that any state has ordered are still executed.
     Behind,
 }
 
-/// What to do now.
+/// The agent's next actions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Carried out side by side; there is never more than one at a time on one subject. Each must be
-    /// answered by [`Agent::finished`].
+    /// Ops to run concurrently, at most one at a time per subject. The result of each must be passed to
+    /// [`Agent::finished`].
     pub ops: Vec<Op>,
-    /// Subjects whose op [waits for a guest](Op::waits_for_guest) and is no longer wanted. Drop the op, and answer it as failed.
+    /// Subjects whose op [waits for a guest](Op::waits_for_guest) and is no longer wanted. The caller drops
+    /// each such op and reports it as failed.
     pub cancelled: Vec<OpSubject>,
-    /// At most [`REPORTS_MAX`](scp_model::fact::REPORTS_MAX). Propose batches in order, one at a time;
-    /// no answer is needed: what the state does not show after a while is given again.
+    /// At most [`REPORTS_MAX`](scp_model::fact::REPORTS_MAX) reports. Propose batches in order, one at a
+    /// time. No response is needed: a report that the state does not reflect after a while is issued again.
     pub reports: Vec<Report>,
     /// When to plan again although nothing happened.
     pub wake_at: Option<Timestamp>,
@@ -122,17 +125,17 @@ pub struct Plan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     pub class: FailureClass,
-    /// For people; stable from try to try, or every try is reported.
+    /// Human-readable reason. It must not vary between attempts, or every attempt is reported.
     pub message: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureClass {
-    /// May be better later.
+    /// A later attempt may succeed.
     Retryable,
-    /// Waits for a person; tried again at long intervals.
+    /// The failure needs an administrator. The op is retried at long intervals.
     Terminal,
-    /// Something with a higher epoch is here: our copy of the state is old.
+    /// The node has a unit with a higher epoch, so its copy of the state is stale.
     Fenced,
 }
 
@@ -141,23 +144,24 @@ impl Agent {
         Self { me, world: world::World::default(), memory: memory::Memory::new(me), is_shutting_down: false }
     }
 
-    /// Everything that is here now (`Driver::observe`). Until the first call nothing is planned:
-    /// not knowing is not the same as nothing being there.
+    /// Records a full observation of the node (`Driver::observe`). Nothing is planned before the first call,
+    /// because an unobserved node is not known to be empty.
     pub fn observed(&mut self, facts: Vec<Fact>) {
         self.world.observe(facts);
     }
 
-    /// Something that the engine told of itself (`Driver::events`).
+    /// Handles a fact that the engine reported on its own (`Driver::events`).
     pub fn noticed(&mut self, fact: Fact) {
         self.world.learn(fact);
     }
 
-    /// Reports of the last plan that were not sent. The next plan has them again, without the pause before a repetition.
+    /// Records reports of the last plan that could not be sent. The next plan repeats them without the usual
+    /// resend delay.
     pub fn not_sent(&mut self, reports: &[Report]) {
         self.memory.forget_reports(reports);
     }
 
-    /// The outcome of an op that [`Agent::plan`] gave.
+    /// Records the outcome of an op that [`Agent::plan`] returned.
     pub fn finished(&mut self, op: &Op, outcome: Result<Vec<Fact>, Failure>, now: Timestamp) {
         let failure = match outcome {
             Ok(facts) => {
@@ -166,7 +170,7 @@ impl Agent {
                 None
             }
             Err(Failure { class: FailureClass::Fenced, message }) => match op {
-                // What is here is newer, so what was to go is gone.
+                // The VM on this node has a newer epoch, so the VM that was to be removed is already gone.
                 Op::RemoveVm { vm, epoch } => {
                     self.world.removed((*vm).into(), *epoch);
                     None
@@ -200,12 +204,12 @@ impl Agent {
         }
     }
 
-    /// What keeps failing here, with the last reasons; at most [`FAILING_MAX`].
+    /// Subjects that keep failing on this node, with their latest errors; at most [`FAILING_MAX`].
     pub fn failing(&self) -> Vec<Failing> {
         self.memory.failing(FAILING_TRIES_MIN).take(FAILING_MAX).collect()
     }
 
-    /// What to do now, given the node's own copy of the state.
+    /// Plans the next actions from the node's own copy of the state.
     pub fn plan(&mut self, state: &State, standing: Standing, now: Timestamp) -> Plan {
         if !self.world.complete {
             return Plan::default();

@@ -16,11 +16,11 @@ use crate::{
     backoff::{PAUSE_MS_MAX, STORAGE_PAUSE_MS_MAX, pause_ms},
 };
 
-/// A VM that ran for so long, in milliseconds, has left its earlier crashes behind.
+/// Run time after which a VM's earlier crashes are forgotten, in milliseconds.
 pub const STABLE_MS: u64 = 5 * 60_000;
 
-/// A report is not given again sooner than this, in milliseconds: a commit and its way back take a
-/// few, a new leader's election about a thousand.
+/// Minimum interval before a report is resent, in milliseconds. A commit round trip takes a few milliseconds,
+/// and a leader election about a thousand.
 pub const RESEND_MS: u64 = 2_000;
 
 #[derive(Debug, Clone)]
@@ -28,28 +28,30 @@ pub(crate) struct Memory {
     me: NodeId,
     /// The time of the last plan.
     planned_at: Timestamp,
-    /// Ops given out and not answered yet.
+    /// Ops that were issued and have not finished.
     pub(crate) in_flight: BTreeMap<OpSubject, Op>,
     paces: BTreeMap<OpSubject, Pace>,
     pub(crate) vms: BTreeMap<VmId, VmMemory>,
     given: BTreeMap<ReportKey, (Report, Timestamp)>,
-    /// Since when an image is here that the state does not know.
+    /// When each local image that the state does not know was first noticed.
     pub(crate) unknown_images: BTreeMap<ImageId, Timestamp>,
-    /// Images that the state holds to be here and that are not seen: how many observations there had
-    /// been when that was first so.
+    /// Images that the state lists on this node but that are not observed, each with the observation count at
+    /// which it was first missing.
     pub(crate) missing_images: BTreeMap<ImageId, u64>,
-    /// The same for copies that nobody wants here any more, and that are gone.
+    /// Unwanted images that are no longer observed, each with the observation count at which it was first
+    /// gone.
     pub(crate) left_images: BTreeMap<ImageId, u64>,
-    /// The same for disks that were added for volumes.
+    /// Added disks that the state lists but that are not observed, each with the observation count at which
+    /// it was first missing.
     pub(crate) missing_disks: BTreeMap<DiskId, u64>,
-    /// Since when each removal is wanted.
+    /// When each removal first became necessary.
     pub(crate) removals: BTreeMap<Unit, Timestamp>,
     /// Guests whose last stop or reboot had to be forced.
     pub(crate) forced: BTreeSet<(VmId, Epoch)>,
 }
 
-/// What tells one order from another on the same subject: a changed order is not made to wait for the
-/// failures of the last.
+/// Distinguishes ops on the same subject, so that a changed op is not delayed by the failures of the previous
+/// one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OpKey {
     EnsureImage,
@@ -141,8 +143,8 @@ impl OpKey {
     }
 }
 
-/// How often the same order was carried out in a row, and when it may be again. An order that succeeds
-/// and is wanted again at once did not do what it should: it waits like one that failed.
+/// Retry state of an op: how often it ran in a row, and when it may run again. An op that succeeds but is
+/// immediately needed again had no effect, so it backs off like a failed op.
 #[derive(Debug, Clone)]
 pub(crate) struct Pace {
     key: OpKey,
@@ -151,11 +153,11 @@ pub(crate) struct Pace {
     pub(crate) failure: Option<Failure>,
 }
 
-/// Whether an op may be given out.
+/// Whether an op may be issued.
 pub(crate) enum Leave {
     Now,
     At(Timestamp),
-    /// Another on the same subject is in progress.
+    /// Another op on the same subject is in progress.
     Busy,
 }
 
@@ -177,7 +179,7 @@ impl Memory {
         }
     }
 
-    /// Takes from the answer to an op whether it had to force a guest.
+    /// Records from an op's result whether the guest had to be forced off.
     pub(crate) fn note_force(&mut self, facts: &[Fact]) {
         for fact in facts {
             let Fact::Vm(fact) = fact else { continue };
@@ -188,7 +190,8 @@ impl Memory {
         }
     }
 
-    /// When the clock is set back, so is all that is waited for: a pause of a second would last for as long as it was wrong.
+    /// When the clock is set back, moves all deadlines back too. Otherwise a pause of a second would last for
+    /// as long as the clock was wrong.
     pub(crate) fn follow_clock(&mut self, now: Timestamp) {
         let back_ms = std::mem::replace(&mut self.planned_at, now).since_ms(now);
         if back_ms == 0 {
@@ -223,23 +226,25 @@ impl Memory {
         self.in_flight.insert(subject, op.clone());
     }
 
-    /// Notes whether an op left a VM in doubt; `observations` is how many whole ones there were so far.
+    /// Records whether an op left a VM's state uncertain. `observations` is the number of full observations
+    /// so far.
     pub(crate) fn doubt(&mut self, op: &Op, failure: Option<&Failure>, observations: u64) {
         let OpSubject::Unit(Unit::Vm(vm)) = op.subject() else { return };
         let Some(memory) = self.vms.get_mut(&vm) else { return };
         let begins = matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. });
         match failure.map(|failure| failure.class) {
-            // Whatever a driver carried out, it answered with what is here.
+            // After a successful op, the driver has reported what exists on this node.
             None => memory.in_doubt_since = None,
             Some(FailureClass::Retryable | FailureClass::Terminal) if begins => {
                 memory.in_doubt_since = Some(observations);
             }
-            // Other ops start nothing, and a fence refuses before anything is done.
+            // The VM is not in doubt: other ops never start it, and a fenced op is refused before it does
+            // anything.
             Some(FailureClass::Retryable | FailureClass::Terminal | FailureClass::Fenced) => {}
         }
     }
 
-    /// Notes an op's outcome.
+    /// Records an op's outcome.
     pub(crate) fn finished(&mut self, op: &Op, failure: Option<Failure>, now: Timestamp) {
         let subject = op.subject();
         self.in_flight.remove(&subject);
@@ -251,7 +256,7 @@ impl Memory {
                 Some(Failure { class: FailureClass::Retryable | FailureClass::Terminal, .. }) => {
                     memory.failures = memory.failures.saturating_add(1);
                 }
-                // It says nothing about the VM, only that our copy of the state is old.
+                // A fenced op reveals nothing about the VM, only that our copy of the state is outdated.
                 Some(Failure { class: FailureClass::Fenced, .. }) => {}
             }
         }
@@ -267,7 +272,7 @@ impl Memory {
         pace.failure = failure;
     }
 
-    /// Shortens the pause after an op that may have met a full or hung disk.
+    /// Shortens the retry delay of an op that may have failed on a full or hung disk.
     pub(crate) fn retry_soon(&mut self, subject: OpSubject, now: Timestamp) {
         if let Some(pace) = self.paces.get_mut(&subject)
             && pace.failure.as_ref().is_none_or(|failure| failure.class == FailureClass::Retryable)
@@ -280,7 +285,7 @@ impl Memory {
         self.paces.get(&subject)
     }
 
-    /// The pace of this very op.
+    /// Returns the retry state of exactly this op.
     pub(crate) fn pace_of(&self, op: &Op) -> Option<&Pace> {
         self.pace(op.subject()).filter(|pace| pace.key == OpKey::of(op))
     }
@@ -290,11 +295,11 @@ impl Memory {
         Some(self.paces.get(&subject)?.failure.as_ref()?.message.as_str())
     }
 
-    /// What failed at least `tries` times in a row, the last time too.
+    /// Subjects whose latest `tries` or more attempts all failed.
     pub(crate) fn failing(&self, tries: u32) -> impl Iterator<Item = Failing> {
         let failing = self.paces.iter().filter(move |(_, pace)| pace.attempts >= tries);
         failing.filter_map(|(subject, pace)| match pace.failure.as_ref()? {
-            // It says nothing about the subject, only that our copy of the state is old.
+            // A fenced op reveals nothing about the subject, only that our copy of the state is outdated.
             Failure { class: FailureClass::Fenced, .. } => None,
             Failure { class: FailureClass::Retryable | FailureClass::Terminal, message } => {
                 let why = crate::report::message(message.clone());
@@ -303,7 +308,7 @@ impl Memory {
         })
     }
 
-    /// Forgets the pace of everything that is at rest.
+    /// Drops the retry state of all subjects that need no op.
     pub(crate) fn keep_paces(&mut self, wanted: &BTreeSet<OpSubject>) {
         let in_flight = &self.in_flight;
         self.paces.retain(|subject, _| wanted.contains(subject) || in_flight.contains_key(subject));
@@ -319,7 +324,7 @@ impl Memory {
         }
     }
 
-    /// Which of the wanted reports to give now; when to look again for those held back.
+    /// Selects the reports to send now, and when to reconsider those that are held back.
     pub(crate) fn give_reports(
         &mut self,
         wanted: Vec<Report>,
@@ -347,7 +352,7 @@ impl Memory {
     }
 }
 
-/// What a report is about; a newer one takes the place of an older.
+/// The subject of a report. A newer report replaces an older one with the same key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReportKey {
     Vm(VmId),
@@ -407,25 +412,25 @@ impl ReportKey {
     }
 }
 
-/// How a VM fared here lately.
+/// A VM's recent history on this node.
 #[derive(Debug, Clone)]
 pub(crate) struct VmMemory {
     pub(crate) epoch: Epoch,
     /// Crashes and failed starts since it last ran for [`STABLE_MS`].
     pub(crate) failures: u32,
-    /// Whether the end that is seen now is among them.
+    /// Whether the currently observed exit is already counted in `failures`.
     end_counted: bool,
-    /// When it may be started again after it ended.
+    /// Earliest time at which the VM may be restarted after it exited.
     pub(crate) restart_at: Timestamp,
-    /// A start failed, and may have taken effect: its error may be its answer's alone. How many whole
-    /// observations there had been by then.
+    /// Set when a start failed but may still have taken effect, because only its response may have been lost.
+    /// Holds the number of full observations at that time.
     in_doubt_since: Option<u64>,
     /// An `EnsureVm` has succeeded for this placement.
     pub(crate) is_ensured: bool,
 }
 
 impl VmMemory {
-    /// What the state knows of it: enough to go on after a restart.
+    /// Rebuilds the record from the state, which has enough to continue after a restart.
     pub(crate) fn from_state(me: NodeId, vm: &Vm, epoch: Epoch) -> Self {
         let status = &vm.status;
         let (failures, end_counted) = match status.phase {
@@ -449,13 +454,13 @@ impl VmMemory {
         }
     }
 
-    /// Whether it may run although it was not seen to. The first whole observation since may have begun
-    /// before the start took effect; what the second does not show is not so.
+    /// Whether the VM may be running although no observation has shown it. The first complete observation
+    /// after a start may have begun before the start took effect, so only the second is conclusive.
     pub(crate) fn is_in_doubt(&self, observations: u64) -> bool {
         self.in_doubt_since.is_some_and(|since| observations < since + 2)
     }
 
-    /// Counts an end once.
+    /// Counts the VM's exit, only once.
     pub(crate) fn ended(&mut self, me: NodeId, vm: VmId, now: Timestamp) {
         if !self.end_counted {
             self.end_counted = true;
@@ -464,7 +469,8 @@ impl VmMemory {
         }
     }
 
-    /// Notes that it runs. When to look again, if it has not run for long enough yet.
+    /// Records that the VM is running. Returns when to check again, if it has not yet run long enough to
+    /// count as stable.
     pub(crate) fn runs(&mut self, vm: &Vm, fact: &VmFact, now: Timestamp) -> Option<Timestamp> {
         self.end_counted = false;
         let reported = (vm.status.phase == VmPhase::Running).then_some(vm.status.since);

@@ -20,7 +20,7 @@ use scp_model::{
 
 use crate::{report, round::Round, vm};
 
-/// An op of a migration is tried so often.
+/// Maximum number of attempts of a migration op.
 const TRIES: u32 = 3;
 
 impl<'a> Round<'a> {
@@ -47,7 +47,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether a migration has the VM in hand, so that nothing else may be done to it.
+    /// Whether a migration controls the VM, so that no other op may act on it.
     pub(crate) fn is_departing(&self, vm: &Vm) -> bool {
         let is_sending =
             |((id, _), run): (&(_, Epoch), &MigrationRun)| *id == vm.id && *run == MigrationRun::Sending;
@@ -56,7 +56,8 @@ impl<'a> Round<'a> {
             && !scp_mutant::on("departing-guest-restarted")
     }
 
-    /// Whether the volume's guest has been sent. Its head is then closed for the hand-over, and must not be replaced.
+    /// Whether the VM that uses this volume has been sent to its migration's destination. The volume's head
+    /// is then closed for the hand-over, and must not be replaced.
     pub(crate) fn has_sent_guest_of(&self, volume: ResourceId) -> bool {
         let Some(vm) = self.guest_of(Unit::Head(volume)) else { return false };
         let run = self
@@ -70,7 +71,7 @@ impl<'a> Round<'a> {
         self.queue_report(Report::Migration { vm: vm.id, epoch: migration.epoch, report });
     }
 
-    /// Asks for the op, unless it has failed too often.
+    /// Requests the op, or fails the migration if the op has failed too often.
     fn ask_or_fail(&mut self, vm: &Vm, migration: &Migration, op: Op) {
         let pace = self.memory.pace_of(&op).filter(|pace| pace.attempts >= TRIES);
         if let Some(why) = pace.and_then(|pace| Some(pace.failure.as_ref()?.message.clone())) {
@@ -174,7 +175,8 @@ impl<'a> Round<'a> {
         if is_reported { self.state.cpu_on(self.me) } else { Some(self.unreported_cpu(&own)) }
     }
 
-    /// The model for a guest that starts before the city knows this node's processor, as after an update of QEMU.
+    /// The CPU model for a guest that starts before the state has this node's current processor, for example
+    /// after an update of QEMU.
     fn unreported_cpu(&self, own: &Processor) -> GuestCpu {
         let others = self.state.nodes.values().filter(|it| it.id != self.me && it.profile.compute.runs_vms());
         let others = others.filter_map(|it| it.processor.as_deref());

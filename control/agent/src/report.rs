@@ -4,23 +4,23 @@
 use scp_model::{Epoch, Unit, disk::DiskSeen, node::Orphan};
 use scp_state::limits;
 
-/// A message for people, no longer than the state keeps it.
+/// Truncates a message to the length that the state stores.
 pub(crate) fn message(text: String) -> String {
     cut(text, limits::MESSAGE_BYTES_MAX)
 }
 
-/// An orphan as the state keeps it.
+/// Truncates an orphan's texts to the lengths that the state stores.
 pub(crate) fn clip(orphan: Orphan) -> Orphan {
     Orphan { name: cut(orphan.name, limits::ORPHAN_NAME_BYTES_MAX), detail: message(orphan.detail) }
 }
 
-/// A disk as the state keeps it.
+/// Converts an observed disk to the form that the state stores.
 pub(crate) fn disk(seen: DiskSeen) -> DiskSeen {
     let name = cut(seen.name, limits::DISK_NAME_BYTES_MAX);
     DiskSeen { name, fault: seen.fault.map(message), ..seen }
 }
 
-/// An instance of which the state knows nothing.
+/// Builds the orphan report for an instance that the state does not know.
 pub(crate) fn orphan(unit: Unit, epoch: Epoch) -> Orphan {
     let (name, what) = match unit {
         Unit::Vm(vm) => (vm.to_string(), "an instance"),

@@ -20,34 +20,36 @@ use crate::{
     world::World,
 };
 
-/// Starts in progress at once. More at a time make each slower, and a server that comes back
-/// with a hundred VMs would have all of them half started instead of some of them running.
+/// Maximum number of concurrent starts. More would slow each one down, and a server that returns with a
+/// hundred VMs would have all of them half started instead of some running.
 pub const STARTS_MAX: usize = 8;
 
-/// Image fetches in progress at once; one alone fills the link, the second uses its pauses.
+/// Maximum number of concurrent image fetches. One saturates the link, and the second fills its pauses.
 pub const FETCHES_MAX: usize = 2;
 
-/// Parts of volumes and databases that are made or changed at once: each takes milliseconds, and a guest may wait for it.
+/// Maximum number of concurrent ops on replicas, heads and database members. Each op takes milliseconds, and
+/// a guest may be waiting for it.
 pub const VOLUMES_MAX: usize = 32;
 
-/// Guests that shut down concurrently. Each may take minutes, so they do not count as starts or removals.
+/// Maximum number of concurrent guest shutdowns. Each may take minutes, so they do not count as starts or
+/// removals.
 const SHUTDOWNS_MAX: usize = 128;
 
-/// Forced stops and removals in progress at once.
+/// Maximum number of concurrent forced stops and removals.
 pub const ENDS_MAX: usize = 32;
 
-/// Instances of applications that are started or removed at once.
+/// Maximum number of application instances that are started or removed concurrently.
 pub const INSTANCES_MAX: usize = 64;
 
-/// For how long what is to be removed holds up every start on the node, in milliseconds, provided that
-/// it was tried [`REMOVAL_TRIES_STRICT`] times. One broken disk must not keep a whole node out of
-/// service for good; the VM concerned itself never starts beside its old instance.
+/// How long a pending removal blocks every start on the node, in milliseconds, provided that it was tried
+/// [`REMOVAL_TRIES_STRICT`] times. One broken disk must not keep an entire node out of service for good. The
+/// affected VM itself never starts beside its old instance.
 pub const REMOVAL_STRICT_MS: u64 = 60_000;
 
 /// See [`REMOVAL_STRICT_MS`].
 pub const REMOVAL_TRIES_STRICT: u32 = 3;
 
-/// How long a guest has to let go of a disk that is taken away from it while it runs, in milliseconds.
+/// Time that a running guest has to release a disk that is being detached, in milliseconds.
 pub const DETACH_MS: u64 = 60_000;
 
 pub(crate) struct Round<'a> {
@@ -56,15 +58,15 @@ pub(crate) struct Round<'a> {
     pub(crate) now: Timestamp,
     pub(crate) world: &'a World,
     pub(crate) memory: &'a mut Memory,
-    /// Our copy of the state is complete.
+    /// Whether this node's copy of the state has caught up.
     pub(crate) caught_up: bool,
-    /// Why nothing may be started or fetched, for people; none: it may.
+    /// Why this node may not start units or fetch images now, for users to read; `None` if it may.
     pub(crate) hold: Option<&'static str>,
-    /// Copies of volumes may serve new heads: nothing that is still to be removed here keeps them from it.
+    /// Whether replicas may serve new heads, because no pending removal on this node prevents it.
     pub(crate) may_serve: bool,
     /// Images that VMs and volumes here wait for.
     pub(crate) images_needed: BTreeSet<ImageId>,
-    /// Units that have something here which is to go first.
+    /// Units with leftovers on this node that must be removed first.
     removing: BTreeSet<Unit>,
     wanted: BTreeSet<OpSubject>,
     reports: Vec<Report>,
@@ -73,7 +75,7 @@ pub(crate) struct Round<'a> {
     wake_at: Option<Timestamp>,
 }
 
-/// Whose view a round is planned from.
+/// The node's view from which a round is planned.
 pub(crate) struct NodeView<'a> {
     pub(crate) me: NodeId,
     pub(crate) state: &'a State,
@@ -136,13 +138,14 @@ impl<'a> Round<'a> {
         Plan { ops: self.ops, cancelled: self.cancelled, reports: self.reports, wake_at: self.wake_at }
     }
 
-    /// Everything here that its owner no longer has here. Answers whether starts have to wait for it.
+    /// Plans the removal of all units that are no longer placed on this node. Returns whether starts must
+    /// wait for the removals.
     fn removals(&mut self, place: &NodeView<'_>) -> bool {
         let mut lost: BTreeMap<Unit, Epoch> = BTreeMap::new();
         let ended =
             self.world.units().filter(|&(unit, epoch)| match claim(self.state, self.me, unit, epoch) {
                 Claim::Ended => true,
-                // It has no data, and its volume was deleted.
+                // An orphan is removed only if it has no data and its volume was deleted.
                 Claim::Orphan => self.world.is_waiting(unit, epoch),
                 Claim::Ours | Claim::Ahead => false,
             });
@@ -174,7 +177,7 @@ impl<'a> Round<'a> {
                     self.tell_delay(*vm, *epoch);
                     self.ask(stop.unwrap_or(Op::RemoveVm { vm: *vm, epoch: *epoch }));
                 }
-                // Its guest ends first: it would see its disk fail.
+                // Stop the head's guest first, or the guest would see its disk fail.
                 Unit::Head(_) if self.guest_of(*unit).is_some_and(|vm| lost.contains_key(&Unit::Vm(vm))) => {}
                 Unit::Head(_) if self.is_detaching(*unit) && self.now.since_ms(since) < DETACH_MS => {
                     self.wake(since.plus_ms(DETACH_MS));
@@ -189,8 +192,8 @@ impl<'a> Round<'a> {
         held_up
     }
 
-    /// A guest that is drained, or moves with a disk, shuts down first. It then finds its disks as after any shutdown, and not as
-    /// after a power cut.
+    /// Returns the op that gracefully shuts down a guest that is being drained or moved with a disk, so that
+    /// its disks do not look as after a power cut.
     fn shutdown(&self, id: VmId, epoch: Epoch, since: Timestamp) -> Option<Op> {
         let vm = self.state.compute.vms.get(&id).filter(|vm| vm.placement.is_none() && !vm.is_deleting())?;
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
@@ -205,8 +208,8 @@ impl<'a> Round<'a> {
         (runs && has_data && has_time).then(|| crate::vm::stop(self.state, vm, epoch))
     }
 
-    /// Whether the old disk of a VM that is being rebuilt is still in use. Without it, the guest could not shut down, and
-    /// QEMU and the head would wait for their last flush.
+    /// Whether `volume` is the old root disk of a VM that is being rebuilt, and is still in use. Removing it
+    /// early would keep the guest from shutting down, and QEMU and the head would wait for their last flush.
     fn serves_shutdown(&self, volume: ResourceId) -> bool {
         let root = self.state.spec_of::<Volume>(volume).filter(|volume| volume.is_root);
         root.and_then(|root| self.state.compute.vms.get(&root.vm?)).is_some_and(|vm| {
@@ -215,8 +218,8 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// Whether a volume was taken from its VM, and a guest here has still to be told that it has other devices. A head that
-    /// goes elsewhere with its VM is not held up.
+    /// Whether the head's volume was detached, and a running guest on this node may still have the disk. The
+    /// head's removal then waits. False for a head that moves with its VM.
     fn is_detaching(&self, head: Unit) -> bool {
         let is_behind = |fact: &VmFact| {
             let vm = self.state.compute.vms.get(&fact.vm);
@@ -232,8 +235,9 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether what is to go has a new owner, or may have. A VM that is being deleted has not: nothing
-    /// waits for it. Neither has a part of a volume: other servers refuse the old one.
+    /// Whether the unit's removal must finish before anything starts on this node, because the unit may have
+    /// a new owner. False for a VM being deleted, which nothing waits for, and for a replica or head, because
+    /// other servers reject the old one.
     fn is_strict(&self, unit: Unit, since: Timestamp) -> bool {
         let Unit::Vm(vm) = unit else { return false };
         let deleting = self.state.compute.vms.get(&vm).is_some_and(Vm::is_deleting);
@@ -243,7 +247,7 @@ impl<'a> Round<'a> {
         !deleting && !long && !is_inert
     }
 
-    /// Says why a VM that is being deleted is still here.
+    /// Reports why a VM that is being deleted is still on this node.
     fn tell_delay(&mut self, id: VmId, epoch: Epoch) {
         let Some(vm) = self.state.compute.vms.get(&id).filter(|vm| vm.is_deleting()) else { return };
         let pace = self.memory.pace(OpSubject::Unit(Unit::Vm(id)));
@@ -258,7 +262,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Not of a VM that its owner stopped: that was told then.
+    /// Whether the guest had to be forced off in order to move. False for a VM that its owner stopped,
+    /// because a forced stop was already reported then.
     fn was_forced_to_leave(&self, vm: VmId, epoch: Epoch) -> bool {
         let moves = self
             .state
@@ -316,8 +321,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// The instance of this VM's present placement, unless something newer is here that our copy of
-    /// the state does not know yet.
+    /// Returns the observed VM of the current placement. Fails if the node has the VM under a newer epoch
+    /// that its copy of the state does not know yet.
     pub(crate) fn instance(&self, vm: &Vm, epoch: Epoch) -> Result<Option<&'a VmFact>, NewerIsHere> {
         let newer = (vm.id, Epoch(epoch.0.saturating_add(1)))..=(vm.id, Epoch(u64::MAX));
         match self.world.vms.range(newer).next() {
@@ -330,7 +335,7 @@ impl<'a> Round<'a> {
         self.removing.contains(&unit)
     }
 
-    /// Gives the op out if it is its time and there is room for it.
+    /// Issues the op if its retry delay has passed and the concurrency limit allows it.
     pub(crate) fn ask(&mut self, op: Op) {
         self.wanted.insert(op.subject());
         match self.memory.leave(&op, self.now) {
@@ -339,13 +344,13 @@ impl<'a> Round<'a> {
                 self.ops.push(op);
             }
             Leave::Busy if self.overrides_shutdown(&op) => self.cancelled.push(op.subject()),
-            // Whatever ends makes room, and the node plans again.
+            // Any op that finishes frees capacity, and the node then plans again.
             Leave::Now | Leave::Busy => {}
             Leave::At(at) => self.wake(at),
         }
     }
 
-    /// Whether the op powers off a guest for which an earlier op is still waiting.
+    /// Whether the op powers off a guest while an earlier op is still waiting for that guest to shut down.
     fn overrides_shutdown(&self, op: &Op) -> bool {
         let (Op::StopVm { vm, epoch, grace_ms: 0, .. } | Op::RemoveVm { vm, epoch }) = op else {
             return false;
@@ -370,7 +375,7 @@ impl<'a> Round<'a> {
     }
 }
 
-/// Our copy of the state is older than what is here.
+/// The node has a unit that is newer than its copy of the state.
 pub(crate) struct NewerIsHere;
 
 #[derive(PartialEq, Eq)]
@@ -391,7 +396,8 @@ fn class_of(op: &Op) -> (OpClass, usize) {
         Op::EnsureReplica(_) | Op::EnsureHead(_) | Op::EnsureMember(_) | Op::Migrate(_) => {
             (OpClass::Volume, VOLUMES_MAX)
         }
-        // Apart from the others: an instance that drains must not hold up the failover of a volume.
+        // Instance ops have their own concurrency limit, so that a draining instance cannot delay the
+        // failover of a volume.
         Op::EnsureInstance(_) | Op::StoreBuild(_) | Op::RemoveUnit { unit: Unit::Instance(_), .. } => {
             (OpClass::Instance, INSTANCES_MAX)
         }

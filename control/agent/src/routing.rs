@@ -30,7 +30,8 @@ use scp_state::{State, apps::AppRecord, feasibility};
 
 use crate::network;
 
-/// An instance's own node checks it too, but cannot report the result while its disk hangs.
+/// The router's health check for an application's instances. An instance's own node checks it too, but cannot
+/// report the result while that node's disk hangs.
 fn app_check(state: &State, app: AppRecord<'_>, program: &Program) -> Check {
     let Some(path) = program.health_path() else { return Check::Connect };
     Check::Responds { host: state.health_check_host(&app.spec.site), path: path.replace(' ', "%20") }
@@ -47,7 +48,7 @@ pub fn routing(state: &State, me: NodeId) -> Routing {
     builder.routing
 }
 
-/// Whether two states give the same configuration, by a comparison of pointers; it may miss that they do.
+/// Whether two states yield the same configuration. Compares pointers, so false negatives are possible.
 pub fn is_same(a: &State, b: &State) -> bool {
     a.has_machines_of(b) && a.tenancy.labels.ptr_eq(&b.tenancy.labels)
 }
@@ -60,7 +61,7 @@ pub fn certified_names(state: &State) -> Vec<String> {
     std::iter::once(wildcard).chain(hosts.into_iter().filter(lacks_one).cloned()).collect()
 }
 
-/// The TCP ports of the router's addresses.
+/// The TCP ports on which the router listens.
 pub(crate) fn ports(state: &State) -> BTreeSet<u16> {
     let balancers = state.each::<LoadBalancer>().filter_map(|(_, balancer)| match balancer.front {
         Front::Tcp(port) => port,
@@ -135,7 +136,7 @@ impl Builder<'_> {
         let serving = serving(app);
         let web = app.status.instances.iter().filter(|(_, instance)| instance.is_web());
         let placed = web.filter_map(|(epoch, it)| backend(*epoch, it.node, !serving.contains(epoch)));
-        // An evicted instance finishes its requests, unless its node is down.
+        // An evicted instance stays in the pool so that it can finish its requests, unless its node is down.
         let unit = |epoch| Unit::Instance(InstanceKey { app: id, epoch: Epoch(epoch) });
         let evicted =
             state.derived.evictions_of.range((unit(0), NodeId(0))..=(unit(u64::MAX), NodeId(u64::MAX)));
@@ -203,7 +204,7 @@ impl Builder<'_> {
         self.routing.pools.insert(pool_name(resource.key()), pool);
     }
 
-    /// None unless the load balancer's network is on this node.
+    /// Returns the TCP route of a private load balancer, or `None` if its network is not set up on this node.
     fn private_listener(&self, resource: &Resource, front: &PrivateFront) -> Option<TcpRoute> {
         let address = (front.address?, front.port?).into();
         let mut here = network::networks_here(self.state, self.node.id).into_iter();
@@ -211,7 +212,8 @@ impl Builder<'_> {
         Some(TcpRoute { namespace: Some(router.namespace()), address, pool: pool_name(resource.key()) })
     }
 
-    /// For this node's own mounts, and for VMs at each share's address in their network.
+    /// Adds the routes of shares: for this node's own mounts, and for VMs at each share's address in their
+    /// network.
     fn shares(&mut self) {
         let state = self.state;
         let routers: Vec<(ResourceId, NetNumber)> = network::networks_here(state, self.node.id);
@@ -241,7 +243,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Only the node that serves the volume has its portal.
+    /// Adds the route to an export's iSCSI portal, but only on the node that serves the volume.
     fn iscsi_export(&mut self, export: &IscsiExport) {
         let (state, me, volume) = (self.state, self.node.id, export.volume);
         let inner = export.inner().filter(|_| state.server_of(volume) == Some(me));
@@ -286,7 +288,8 @@ impl Builder<'_> {
     }
 }
 
-/// The instances that get new requests: the healthy ones of the live release. If none is, its others may still answer.
+/// The instances that get new requests: the healthy web instances of the live release. If none is healthy,
+/// returns all of them, because they may still answer.
 pub fn serving(app: AppRecord<'_>) -> BTreeSet<Epoch> {
     let live = || app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
     let healthy: BTreeSet<Epoch> = live().filter(|(_, it)| it.is_healthy()).map(|(epoch, _)| epoch).collect();

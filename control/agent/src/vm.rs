@@ -33,26 +33,26 @@ use scp_model::{
 };
 use scp_state::State;
 
-/// What is to be done about a VM that is placed here.
+/// The action that a VM placed on this node needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Intent {
-    /// It is as its owner wants it.
+    /// The VM is in the state that its owner requested.
     Rest,
-    /// Have it running, at once.
+    /// Start the VM immediately.
     Start,
-    /// It ended by itself: start it again after a pause.
+    /// The VM exited on its own: restart it after a pause.
     Restart,
-    /// The hypervisor stopped it: try to go on.
+    /// The hypervisor paused the VM. Try to resume it.
     Resume,
-    /// It runs; only its record is older than the spec.
+    /// The VM runs; only its record is older than the spec.
     Refresh,
     Reboot,
-    /// The first half of a hard reboot, or of a reboot with other hardware.
+    /// Power the VM off: the first half of a hard reboot, or of a reboot that changes its hardware.
     PowerOff,
     Stop,
-    /// It ended and stays so.
+    /// The VM has exited and stays stopped.
     Leave,
-    /// It shut itself down, and its policy respects that.
+    /// The guest shut itself down, and the VM's policy leaves it off. Report the shutdown.
     TellShutdown,
 }
 
@@ -79,7 +79,7 @@ fn intent_running(vm: &Vm, fact: &VmFact) -> Intent {
     let has_old_hardware = fact.generation < vm.control.hardware_generation;
     match (fact.run, vm.spec.restart) {
         (RunState::Running | RunState::Paused, _) if is_hard_reboot => Intent::PowerOff,
-        // A reboot in place would start the definition from before the change.
+        // A reboot in place would keep the old hardware, so power the VM off first.
         (RunState::Running, _) if fact.reboots < vm.spec.reboots && has_old_hardware => Intent::PowerOff,
         (RunState::Running, _) if fact.reboots < vm.spec.reboots => Intent::Reboot,
         (RunState::Running, _) if changed || is_paused => Intent::Refresh,
@@ -96,13 +96,13 @@ fn intent_running(vm: &Vm, fact: &VmFact) -> Intent {
     }
 }
 
-/// What a VM is put together from.
+/// The components from which a VM is assembled.
 pub(crate) struct Parts {
     pub(crate) resources: Resources,
     pub(crate) root: Root,
-    /// The file that its root volume began as, if it did.
+    /// The disk file that the VM's root volume was created from, if any.
     pub(crate) began_as: Option<FileDisk>,
-    /// Its root volume existed before it, and may have served another VM.
+    /// The root volume existed before the VM, and may have served another VM.
     pub(crate) has_boot_volume: bool,
     pub(crate) volumes: Vec<VolumeDisk>,
     pub(crate) cards: Vec<Card>,
@@ -111,7 +111,7 @@ pub(crate) struct Parts {
     pub(crate) devices: VmDevices,
 }
 
-/// The order to have the VM running.
+/// Builds the request that ensures that the VM is running.
 pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
     let Parts {
         resources,
@@ -125,7 +125,8 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
         devices,
     } = parts;
     let spec = &vm.spec;
-    // The guest runs its first-boot steps for each VM that boots from the volume.
+    // Use the VM's id as the instance id, so that the guest runs its first-boot steps again whenever another
+    // VM boots from the volume.
     let instance_id =
         if has_boot_volume { vm.id.to_string() } else { instance_id(vm.id, epoch, &root, began_as) };
     EnsureVm {
@@ -154,7 +155,8 @@ pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
     }
 }
 
-/// It belongs to the disk: with a new one, the guest runs its first-boot steps again. A local disk is new on every node.
+/// Returns the instance id that the guest sees. It depends on the disk, so that a guest with a new disk runs
+/// its first-boot steps again. A local disk is new on every node.
 fn instance_id(vm: VmId, epoch: Epoch, root: &Root, began_as: Option<FileDisk>) -> String {
     match (root, began_as) {
         (Root::Local(_), _) => format!("{vm}-{}", epoch.0),

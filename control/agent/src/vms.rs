@@ -17,13 +17,13 @@ use crate::{
     vm::{self, Intent},
 };
 
-/// A VM placed here, and what is known of it.
+/// A VM placed on this node, with its observed state.
 struct Here<'a> {
     vm: &'a Vm,
     epoch: Epoch,
     fact: Option<&'a VmFact>,
     intent: Intent,
-    /// Why it is not begun, although it should be.
+    /// Why the VM has not been started although it should run.
     waits_for: Option<String>,
 }
 
@@ -55,8 +55,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// A start that is in progress, or that failed, may take effect yet or have taken effect, whatever was
-    /// seen: what is to be stopped is so once that is known, not before.
+    /// Decides what to do with a VM. A start that is in progress or has failed may still take effect,
+    /// whatever was observed, so a VM counts as stopped only once the outcome is known.
     fn intent(&self, vm: &Vm, fact: Option<&VmFact>) -> Intent {
         let begins = |op: &Op| matches!(op, Op::EnsureVm(_) | Op::RebootVm { .. });
         let in_doubt = |memory: &VmMemory| memory.is_in_doubt(self.world.observations);
@@ -64,7 +64,8 @@ impl<'a> Round<'a> {
             self.memory.is_in_flight(vm.id, begins) || self.memory.vms.get(&vm.id).is_some_and(in_doubt);
         match vm::intent(vm, fact) {
             Intent::Rest if vm.spec.power == Power::Stopped && may_run => Intent::Stop,
-            // What was seen of an arrival may be from its start.
+            // The last observation of a VM that is migrating in may date from the start of the migration, so
+            // resume the VM even if it appears to run.
             Intent::Rest if vm.spec.power == Power::Running && self.is_arriving(vm) => Intent::Resume,
             intent => intent,
         }
@@ -75,13 +76,13 @@ impl<'a> Round<'a> {
         vm.is_resuming() && self.memory.vms.get(&vm.id).is_none_or(|memory| !memory.is_ensured)
     }
 
-    /// Counts ends and time that it runs.
+    /// Updates the VM's count of exits and its run time.
     fn remember(&mut self, here: &Here<'_>) {
         let (me, now) = (self.me, self.now);
         let Some(memory) = self.memory.vms.get_mut(&here.vm.id) else { return };
         match here.intent {
             Intent::Restart | Intent::Leave => memory.ended(me, here.vm.id, now),
-            // Stopped in order: what comes next starts over.
+            // After a graceful stop, the failure count starts over.
             Intent::Rest if here.vm.spec.power == Power::Stopped => memory.failures = 0,
             Intent::Rest
             | Intent::Start
@@ -99,7 +100,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Asks for what the intent needs; answers what it has to wait for.
+    /// Requests the ops that the intent needs. Returns what the VM is waiting for, if anything.
     fn carry_out(&mut self, here: &Here<'a>) -> Option<String> {
         match here.intent {
             Intent::Rest | Intent::Leave | Intent::TellShutdown => None,
@@ -140,12 +141,14 @@ impl<'a> Round<'a> {
         if self.is_removing(Unit::Vm(here.vm.id)) {
             return Some("waits until its earlier instance here is removed".into());
         }
-        // An arrival is paused, and its clients wait. Its heads hold its requests until they are ready.
+        // A VM that has migrated in is paused and its clients are waiting, so resume it without the usual
+        // holds. Its heads queue its I/O requests until they are ready.
         let is_urgent = here.intent == Intent::Resume && self.is_arriving(here.vm) && self.may_serve;
         if let Some(hold) = self.hold.filter(|_| !is_urgent) {
             return Some(hold.into());
         }
-        // The next start inside a running instance must find the CPU model that its record names.
+        // Keep the CPU model of a running guest, because its next start must find the model that its record
+        // names.
         let running = here.fact.filter(|fact| matches!(fact.run, RunState::Running | RunState::Paused));
         let cpu = running.and_then(|fact| self.cpu_of(here.vm, fact)).or_else(|| self.cpu_to_start());
         let parts = match self.parts(here.vm, cpu) {
@@ -159,7 +162,7 @@ impl<'a> Round<'a> {
         None
     }
 
-    /// What a VM is put together from, or what that waits for.
+    /// Returns the components of a VM, or a description of what is still missing.
     pub(crate) fn parts(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<vm::Parts, String> {
         let volumes = self
             .state
@@ -196,7 +199,7 @@ impl<'a> Round<'a> {
         Ok(VmDevices { hardware, cd: cd.map(|image| image.content.digest), stores, tpm_key, cpu })
     }
 
-    /// An image that a VM reads from this node's store. One that is missing is fetched.
+    /// Returns an image that a VM reads from this node's image store, and has it fetched if it is missing.
     fn local_image(&mut self, id: ImageId) -> Result<&'a Image, String> {
         let state = self.state;
         let Some(image) = state.compute.images.get(&id) else {
@@ -220,7 +223,7 @@ impl<'a> Round<'a> {
         Ok(image)
     }
 
-    /// The disk of a VM that has no volume: an overlay on its image, which has to be here.
+    /// The root disk of a VM without a volume: an overlay on its image, which must be on this node.
     fn local_disk(&mut self, vm: &Vm) -> Result<RootDisk, String> {
         let image = self.local_image(vm.spec.image)?;
         let content = &image.content;
@@ -241,7 +244,8 @@ impl<'a> Round<'a> {
         let (phase, message) = self.phase(here);
         let message = message.map(report::message);
         let failures = self.memory.vms.get(&vm.id).map_or(0, |memory| memory.failures);
-        // Its driver notes the reboot first, and then the guest may take minutes to go: that is seen as running, too.
+        // The driver records the reboot first, but the guest may take minutes to stop and is observed as
+        // running meanwhile. The reboot is therefore not over until the op ends.
         let is_rebooting = self.memory.is_in_flight(vm.id, |op| matches!(op, Op::RebootVm { .. }));
         let status = &vm.status;
         let observed_generation =
@@ -264,7 +268,8 @@ impl<'a> Round<'a> {
         match here.intent {
             Intent::Rest => match here.vm.spec.power {
                 Power::Running => {
-                    // A guest is seen running before its start has ended, and cleared the note of the stop before it.
+                    // A guest can be observed as running before its start op has finished and cleared the
+                    // earlier forced stop, so ignore that flag meanwhile.
                     let is_started = self.memory.is_in_flight(here.vm.id, |op| matches!(op, Op::EnsureVm(_)));
                     let forced = !is_started && self.memory.forced.contains(&(here.vm.id, here.epoch));
                     (
@@ -293,8 +298,8 @@ impl<'a> Round<'a> {
                 let pause = || "exited unexpectedly; it is restarted with backoff".to_owned();
                 (VmPhase::Crashed, Some(failure.or(waits_for).unwrap_or_else(pause)))
             }
-            // It begins paused, until it is connected; and it is paused for a moment when a disk grows or is reopened.
-            // An observation of that moment can arrive after the op has ended.
+            // A guest starts paused until it is connected, and is briefly paused when a disk grows or is
+            // reopened. An observation of that moment can arrive after the op has ended.
             Intent::Resume if starting || here.fact.is_some_and(|fact| fact.is_held) => {
                 match here.vm.status.phase {
                     VmPhase::Running => (VmPhase::Running, failure),
@@ -315,7 +320,7 @@ impl<'a> Round<'a> {
     }
 }
 
-/// Up to which generation the spec is carried out.
+/// The generation up to which the spec has been applied.
 fn observed_generation(here: &Here<'_>) -> u64 {
     match here.intent {
         Intent::Rest | Intent::Leave => here.vm.generation,

@@ -19,7 +19,7 @@ impl Round<'_> {
                 continue;
             };
             let Some(epoch) = state.grant(unit, self.me) else { continue };
-            // What is here of an earlier grant goes first.
+            // Remove the remains of an earlier placement first.
             if self.is_removing(unit) {
                 continue;
             }
@@ -33,7 +33,7 @@ impl Round<'_> {
         }
     }
 
-    /// Has the copy here, and serves it to the head that the state names and to no other.
+    /// Ensures that the replica is on this node, and serves only the head that the state names.
     fn replica(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume) {
         let serves = self.state.served(id);
         let fact = self.world.replicas.get(&(id, epoch));
@@ -71,7 +71,7 @@ impl Round<'_> {
             Some(image) => {
                 let known = self.state.compute.images.get(&image);
                 let Some(known) = known.filter(|it| it.pending.is_none()) else { return };
-                // A copy that is there keeps what it stands on.
+                // An existing replica does not need its base image to be fetched again.
                 if fact.is_none_or(|fact| fact.defect.is_some()) && !self.world.images.contains(&image) {
                     self.images_needed.insert(image);
                     return;
@@ -122,7 +122,8 @@ impl Round<'_> {
 
     fn head(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume, status: &VolumeStatus) {
         match self.world.heads.get(&(id, epoch)).map(|fact| &fact.run) {
-            // Its writes may still be on their way to a copy: only the next epoch cuts them off.
+            // The lost head's writes may still be in flight to a replica, and only a new epoch fences them.
+            // Report the loss instead of restarting the head.
             Some(HeadRun::Lost) => self.queue_report(Report::HeadLost { volume: id, epoch }),
             Some(HeadRun::Closed) => self.queue_report(Report::HeadClosed { volume: id, epoch }),
             Some(HeadRun::Running(sync)) if sync.revision == status.revision => {
@@ -156,7 +157,7 @@ impl Round<'_> {
         let (revision, size_mib) = (status.revision, spec.size_mib);
         let (required, opened_as) = (status.mark, status.opened_as);
         let damaged = status.with_damaged_blocks().collect();
-        // The limits are meant for the guest, and would slow a restore.
+        // The I/O limits are meant for the guest, so lift them while they would slow a restore.
         let limits = if status.fill.is_some() || status.reverting.is_some() {
             Default::default()
         } else {
@@ -188,7 +189,7 @@ impl Round<'_> {
     }
 }
 
-/// Whether the driver has started the check and the conversion that are wanted.
+/// Whether the driver has started the replica's requested integrity check and format conversion.
 fn has_received(file: ReplicaFile, order: StorageOrder) -> bool {
     file.storage.format.is_none_or(|format| {
         let has_check = format == ReplicaFormat::Qcow2 || file.check >= order.check;
@@ -196,12 +197,12 @@ fn has_received(file: ReplicaFile, order: StorageOrder) -> bool {
     })
 }
 
-/// Whether the state shows already what the head says.
+/// Whether the state already reflects the head's report.
 fn is_known(sync: &HeadSync, status: &VolumeStatus) -> bool {
     let is_level = |node: &NodeId| status.replicas.get(node).is_none_or(|replica| replica.is_in_sync);
     let mut in_sync = status.in_sync();
     let lost = status.in_sync().filter(|node| sync.lost.contains(node)).count();
-    // With all of them gone there is nobody to go on with: it waits.
+    // If all in-sync replicas are lost, there is none to continue with, and the head waits.
     let goes_on = in_sync.any(|node| !sync.lost.contains(&node));
     sync.level.iter().all(is_level) && (lost == 0 || !goes_on)
 }

@@ -14,49 +14,50 @@ use scp_model::{
     processor::Processor,
 };
 
-/// The node as it was last seen: a whole observation, and what was learnt piece by piece since.
+/// The observed state of the node: the last full observation plus the updates since.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct World {
-    /// Whether there was a whole observation. Until then not knowing of a thing means nothing.
+    /// Whether a full observation has been made. Until then, an absent entry means nothing.
     pub(crate) complete: bool,
-    /// Whole observations so far.
+    /// Number of complete observations so far.
     pub(crate) observations: u64,
-    /// Instances. Two of one VM only if a driver kept an old one beside a new one.
+    /// VM instances. A VM has two only if a driver kept an old one next to a new one.
     pub(crate) vms: BTreeMap<(VmId, Epoch), VmFact>,
     pub(crate) replicas: BTreeMap<(ResourceId, Epoch), ReplicaFact>,
     pub(crate) heads: BTreeMap<(ResourceId, Epoch), HeadFact>,
     pub(crate) members: BTreeMap<(ResourceId, Epoch), MemberFact>,
     pub(crate) instances: BTreeMap<InstanceKey, InstanceRun>,
-    /// Results of builds that were stored. No observation shows them: after a restart they are stored again.
+    /// Build results that were stored as images. Observations do not include them, so they are stored again
+    /// after a restart.
     pub(crate) builds: BTreeMap<InstanceKey, ImageContent>,
     pub(crate) app_support: AppSupport,
     pub(crate) engines: BTreeMap<Engine, String>,
     /// Disks that were added for volumes.
     pub(crate) disks: BTreeMap<DiskId, DiskSeen>,
-    /// The last head of a volume that ended in order here.
+    /// Epoch of each volume's last head that closed gracefully on this node.
     pub(crate) closed: BTreeMap<ResourceId, Epoch>,
     pub(crate) images: BTreeSet<ImageId>,
     /// Digests from the last observation. An image that was fetched since then has no entry.
     pub(crate) image_digests: BTreeMap<ImageId, scp_model::Digest>,
     pub(crate) orphans: BTreeSet<Orphan>,
-    /// An observation can be older than an event, so it does not clear them.
+    /// Progress of migrations. An observation can be older than an event, so it does not clear this map.
     pub(crate) migrations: BTreeMap<(VmId, Epoch), MigrationRun>,
     pub(crate) processor: Option<Processor>,
     removed: BTreeMap<Unit, Removed>,
 }
 
-/// A removal that a driver confirmed. Only this fulfils an eviction: that a unit is not seen may also
-/// mean that half of it is left.
+/// A removal that a driver confirmed. Only this completes an eviction, because a unit that is not observed
+/// may still be partly there.
 #[derive(Debug, Clone, Copy)]
 struct Removed {
-    /// Nothing at or below it is left.
+    /// Nothing of the unit remains at or below this epoch.
     up_to: Epoch,
-    /// A whole observation since then did not show it either, so late events of it are over.
+    /// Whether a later full observation did not show the unit either, so that no late events can follow.
     confirmed: bool,
 }
 
 impl World {
-    /// Takes a whole observation.
+    /// Records a complete observation.
     pub(crate) fn observe(&mut self, facts: Vec<Fact>) {
         self.complete = true;
         self.observations += 1;
@@ -118,7 +119,7 @@ impl World {
         self.removed = removed;
     }
 
-    /// Everything that is here.
+    /// All units on this node.
     pub(crate) fn units(&self) -> impl Iterator<Item = (Unit, Epoch)> + '_ {
         let vms = self.vms.keys().map(|(vm, epoch)| (Unit::Vm(*vm), *epoch));
         let replicas = self.replicas.keys().map(|(volume, epoch)| (Unit::Replica(*volume), *epoch));
@@ -128,7 +129,7 @@ impl World {
         vms.chain(replicas).chain(heads).chain(members).chain(instances)
     }
 
-    /// Whether anything of the unit at or below the epoch was seen.
+    /// Whether the node was observed to have any part of the unit at or below the epoch.
     pub(crate) fn shows(&self, unit: Unit, up_to: Epoch) -> bool {
         match unit {
             Unit::Vm(id) => self.vms.range((id, Epoch(0))..=(id, up_to)).next().is_some(),
@@ -139,10 +140,10 @@ impl World {
         }
     }
 
-    /// Takes one fact more.
+    /// Records one additional fact.
     pub(crate) fn learn(&mut self, fact: Fact) {
         match fact {
-            // The last words of an instance that is removed already.
+            // Ignore late events from an instance that is already removed.
             Fact::Vm(fact) if self.is_removed(Unit::Vm(fact.vm), fact.epoch) => {}
             Fact::Replica(fact) if self.is_removed(Unit::Replica(fact.volume), fact.epoch) => {}
             Fact::Head(fact) if self.is_removed(Unit::Head(fact.volume), fact.epoch) => {
@@ -175,7 +176,7 @@ impl World {
             Fact::Replica(fact) => {
                 self.replicas.insert((fact.volume, fact.epoch), fact);
             }
-            // Told before what is known already.
+            // Ignore an event that is older than the known state.
             Fact::Head(fact) if self.is_overtaken(&fact) => {}
             Fact::Head(fact) => {
                 self.heads.insert((fact.volume, fact.epoch), fact);
@@ -209,7 +210,7 @@ impl World {
         }
     }
 
-    /// Takes in that an op was carried out.
+    /// Records that an op was executed.
     pub(crate) fn carried_out(&mut self, op: &Op, facts: Vec<Fact>) {
         match op {
             Op::RemoveVm { vm, epoch } => self.removed(Unit::Vm(*vm), *epoch),
@@ -253,7 +254,7 @@ impl World {
         }
     }
 
-    /// Nothing of the unit at or below the epoch is left.
+    /// Records that nothing of the unit remains at or below the epoch.
     pub(crate) fn removed(&mut self, unit: Unit, up_to: Epoch) {
         self.forget(unit, up_to);
         let before = self.removed.get(&unit).map_or(Epoch(0), |removed| removed.up_to);
@@ -276,7 +277,7 @@ impl World {
             .retain(|(vm, epoch), run| *run == MigrationRun::Sending || current(*vm) == Some(*epoch));
     }
 
-    /// Forgets removals that nobody asks for any more.
+    /// Forgets removals that are no longer requested.
     pub(crate) fn forget_removals(&mut self, asked_for: impl Fn(Unit) -> bool) {
         self.removed.retain(|unit, removed| !removed.confirmed || asked_for(*unit));
         let removed = &self.removed;

@@ -12,7 +12,7 @@ use serde::{
 
 use crate::since::MARKER;
 
-/// The level of an enum's variant, given the enum's name and the variant's index.
+/// Function that returns the format level of an enum variant, given the enum's name and the variant's index.
 pub type VariantLevel = fn(&str, u32) -> u32;
 
 /// The highest level among the enum variants and the [added fields](crate::Since) that a value uses; 0 if it uses none.
@@ -37,7 +37,7 @@ impl Probe {
 
 type Text = &'static str;
 
-/// Methods whose arguments say nothing about the level.
+/// Methods whose arguments do not affect the level.
 macro_rules! ignored {
     ($($method:ident($($argument:ty),*) -> $result:ty = |$probe:ident| $value:expr;)*) => {$(
         fn $method(self, $(_: $argument),*) -> Result<$result, fmt::Error> {
@@ -114,7 +114,7 @@ impl Serializer for &mut Probe {
     }
 }
 
-/// Lists, maps and structs need what their elements need.
+/// The level of a list, map or struct is the highest level of its elements.
 macro_rules! compound {
     ($($kind:ident { $($method:ident($($key:ty)?))* })*) => {$(
         impl $kind for &mut Probe {

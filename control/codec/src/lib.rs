@@ -26,28 +26,28 @@ pub use self::{
     since::Since,
 };
 
-/// Bytes before the payload: version, length, checksum.
+/// Size of the frame header: version, length and checksum.
 pub const HEADER_BYTES: usize = 10;
 
-/// Bytes before a payload that has its version only ([`to_versioned`]).
+/// Size of the prefix of a payload that carries only its version ([`to_versioned`]).
 pub const VERSION_BYTES: usize = 2;
 
 /// The largest payload of one frame. Snapshots and images travel as many frames; the largest single
 /// value is a Raft append batch, bounded to a quarter of this by its sender.
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 
-/// Room for a value of unknown size: most commands fit.
+/// Initial buffer size for a value of unknown size. Most commands fit.
 pub const ROOM_BYTES: usize = 502;
 
-/// Why bytes were not a frame, or a value not encodable.
+/// An error in decoding a frame or encoding a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// Fewer bytes than the header and its length announce: a torn tail, or more is to come.
+    /// The input is shorter than the header announces: the tail is torn, or more data will follow.
     #[error("frame is cut short: {have} bytes of {need}")]
     Incomplete {
-        /// Bytes at hand.
+        /// Number of bytes available.
         have: usize,
-        /// Bytes that the frame needs.
+        /// Number of bytes that the complete frame needs.
         need: usize,
     },
     /// The frame announces more than the reader accepts.
@@ -55,7 +55,7 @@ pub enum CodecError {
     TooLong {
         /// Announced payload length.
         length: usize,
-        /// What the reader accepts.
+        /// Maximum length that the reader accepts.
         limit: usize,
     },
     /// The checksum does not match: the bytes are damaged.
@@ -77,7 +77,7 @@ pub enum CodecError {
     Trailing(usize),
 }
 
-/// What a header says about the payload behind it.
+/// A frame header, which describes the payload after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     /// Format version of the payload.
@@ -102,7 +102,7 @@ impl Header {
         Ok(Self { version: u16::from_le_bytes([v0, v1]), length, crc: u32::from_le_bytes([c0, c1, c2, c3]) })
     }
 
-    /// Whether `payload` is what the header was written for.
+    /// Checks `payload` against the header's checksum.
     pub fn verify(&self, payload: &[u8]) -> Result<(), CodecError> {
         let length = u32::try_from(payload.len()).map_err(|_| CodecError::Checksum)?;
         if checksum(self.version, length, payload) == self.crc { Ok(()) } else { Err(CodecError::Checksum) }
@@ -116,7 +116,7 @@ fn checksum(version: u16, length: u32, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&head), payload)
 }
 
-/// The bytes that go before a payload, where it is sent or written behind them as it is.
+/// Builds the frame header for a payload that is sent or written separately, unchanged.
 pub fn header(version: u16, payload: &[u8]) -> Result<[u8; HEADER_BYTES], CodecError> {
     let length = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= PAYLOAD_BYTES_MAX);
     let Some(length) = length else {
@@ -149,7 +149,7 @@ pub fn unframe(bytes: &[u8], limit: usize) -> Result<(u16, &[u8], &[u8]), CodecE
     Ok((header.version, payload, rest))
 }
 
-/// A value's payload without a frame, for embedding where the outer format already has one.
+/// Encodes a value without a frame, for embedding in a format that has its own framing.
 pub fn to_payload<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::with_capacity(ROOM_BYTES);
     append_payload(&mut out, value)?;
@@ -163,15 +163,15 @@ pub fn from_payload<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, Code
     if used == payload.len() { Ok(value) } else { since::decode_with_trailer(payload, used) }
 }
 
-/// The value at the start of `bytes`, and its length.
+/// Decodes the value at the start of `bytes`, and returns it with its encoded length.
 fn decode_prefix<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, usize), CodecError> {
     let config = bincode::config::standard().with_limit::<PAYLOAD_BYTES_MAX>();
     bincode::serde::borrow_decode_from_slice(bytes, config)
         .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
-/// A value behind its version (u16, little endian), for embedding where the outer format has a length and a checksum.
-/// It takes some `room` bytes, as far as the caller knows.
+/// Encodes a value after its version (u16, little endian), for embedding in a format that has its own length
+/// and checksum. `room` is the caller's estimate of the size in bytes.
 pub fn to_versioned<T: Serialize>(version: u16, value: &T, room: usize) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::with_capacity(VERSION_BYTES + room);
     out.extend_from_slice(&version.to_le_bytes());
@@ -179,7 +179,7 @@ pub fn to_versioned<T: Serialize>(version: u16, value: &T, room: usize) -> Resul
     Ok(out)
 }
 
-/// Reads what [`to_versioned`] made; any other version is an error, and so are bytes behind the value.
+/// Decodes the output of [`to_versioned`]. Another version or trailing bytes are an error.
 pub fn from_versioned<'a, T: Deserialize<'a>>(version: u16, bytes: &'a [u8]) -> Result<T, CodecError> {
     match split_version(bytes)? {
         (found, payload) if found == version => from_payload(payload),
@@ -187,7 +187,7 @@ pub fn from_versioned<'a, T: Deserialize<'a>>(version: u16, bytes: &'a [u8]) -> 
     }
 }
 
-/// What [`to_versioned`] made, as its version and the payload behind it.
+/// Splits the output of [`to_versioned`] into version and payload.
 pub fn split_version(bytes: &[u8]) -> Result<(u16, &[u8]), CodecError> {
     let Some((version, payload)) = bytes.split_first_chunk::<VERSION_BYTES>() else {
         return Err(CodecError::Incomplete { have: bytes.len(), need: VERSION_BYTES });
@@ -213,7 +213,8 @@ pub fn encode<T: Serialize>(version: u16, value: &T) -> Result<Vec<u8>, CodecErr
     encode_within(version, value, ROOM_BYTES)
 }
 
-/// The same for a value that takes some `room` bytes, as far as the caller knows: more costs copies, no more.
+/// Encodes a value as one frame. `room` is the caller's estimate of the size in bytes; exceeding it only
+/// costs extra copies.
 pub fn encode_within<T: Serialize>(version: u16, value: &T, room: usize) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::with_capacity(HEADER_BYTES + room);
     out.resize(HEADER_BYTES, 0);
@@ -222,15 +223,15 @@ pub fn encode_within<T: Serialize>(version: u16, value: &T, room: usize) -> Resu
     Ok(out)
 }
 
-/// Makes a frame of a payload that stands behind [`HEADER_BYTES`] free bytes: without a copy, which counts where much
-/// is framed.
+/// Fills in the header of a buffer whose payload follows [`HEADER_BYTES`] reserved bytes. This avoids a copy,
+/// which matters for large volumes of data.
 pub fn close_frame(version: u16, frame: &mut [u8]) -> Result<(), CodecError> {
     let (head, payload) = frame.split_at_mut(HEADER_BYTES);
     head.copy_from_slice(&header(version, payload)?);
     Ok(())
 }
 
-/// Decodes one whole frame of the given version; anything before, behind or beside it is an error.
+/// Decodes exactly one complete frame of the given version. Any other input is an error.
 pub fn decode<T: DeserializeOwned>(version: u16, bytes: &[u8], limit: usize) -> Result<T, CodecError> {
     let (found, payload, rest) = unframe(bytes, limit)?;
     if found != version {

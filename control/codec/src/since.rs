@@ -40,7 +40,7 @@ pub(crate) struct Field {
 /// The added fields of one payload.
 #[derive(Default)]
 struct Trailer {
-    /// How many fields of each level have been passed.
+    /// For each format level, how many added fields have been encoded or decoded so far.
     passed: Vec<(u32, u64)>,
     fields: VecDeque<Field>,
 }
@@ -80,7 +80,8 @@ impl Drop for Enclosing {
     }
 }
 
-/// Encodes or decodes one payload. Returns the fields that were added to `fields`, or not taken from them.
+/// Runs `work`, which encodes or decodes one payload, with `fields` as its trailer. Returns the fields that
+/// encoding appended, or that decoding left unread.
 pub(crate) fn with_trailer<T>(fields: VecDeque<Field>, work: impl FnOnce() -> T) -> (T, VecDeque<Field>) {
     let _enclosing = Enclosing(CURRENT.replace(Some(Trailer { passed: Vec::new(), fields })));
     let result = work();
@@ -127,7 +128,7 @@ impl<const LEVEL: u32> Since<LEVEL> {
     }
 }
 
-/// Decodes a payload whose value ends after `value_bytes` and is followed by more.
+/// Decodes a payload that has a trailer of added fields after its first `value_bytes` bytes.
 pub(crate) fn decode_with_trailer<'a, T: Deserialize<'a>>(
     payload: &'a [u8],
     value_bytes: usize,

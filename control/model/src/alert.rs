@@ -12,16 +12,17 @@ use crate::Timestamp;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// `mailto:ops@town.example` or `https://hook.example/…`.
+    /// Destination, such as `mailto:ops@town.example` or `https://hook.example/…`.
     pub address: String,
-    /// The mail server that takes mail for it, as `smtp://…` or `smtps://…`; none: the sending server's own `sendmail`.
+    /// The mail server to send through, as `smtp://…` or `smtps://…`; `None` uses the sending server's own
+    /// `sendmail`.
     pub relay: Option<String>,
-    /// Warnings that were told there and whose end was not, by their ids. Written by the node that told them, so that the
-    /// next one neither repeats nor forgets any.
+    /// The warnings, by id, that were sent to this address and not yet reported as resolved. They are in the
+    /// state so that another sending node neither repeats nor forgets any.
     pub told: BTreeMap<String, Told>,
 }
 
-/// A warning as it was told.
+/// A warning as it was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
     pub text: String,

@@ -11,11 +11,11 @@ use crate::{Name, Timestamp, UserId};
 
 /// The longest display name, description, key or tag, in bytes: 255 characters of any script.
 pub const TEXT_BYTES_MAX: usize = 1024;
-/// Metadata items of one object, and separately its tags: OpenStack's default quota.
+/// Maximum metadata items of one object, and separately its maximum tags: OpenStack's default quota.
 pub const ITEMS_MAX: usize = 128;
-/// Attributes of one object.
+/// Maximum number of attributes of one object.
 pub const ATTRIBUTES_MAX: usize = 256;
-/// All text of one object's annotations, in bytes: as much as a VM's user data.
+/// Maximum total size of one object's annotations, in bytes: the same as a VM's user data.
 pub const TOTAL_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +71,8 @@ impl Annotations {
     }
 }
 
-/// Changes what is given and leaves the rest, so that concurrent changes of different items are all retained.
+/// A partial update. Items that are not given stay unchanged, so concurrent changes of different items are
+/// all retained.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnotationChange {
     pub display_name: Option<String>,

@@ -16,23 +16,24 @@ use crate::{
 };
 
 const HOUR_MS: u64 = 3600 * 1000;
-/// A request survives a week's absence of an approver.
+/// Lifetime of a request, long enough to survive a week's absence of an approver.
 pub const REQUEST_MS: u64 = 7 * 24 * HOUR_MS;
-/// An approval given in the evening can be used on the next day.
+/// Lifetime of a single-use approval: one given in the evening can be used on the next day.
 pub const SINGLE_USE_MS: u64 = 24 * HOUR_MS;
-/// Half a working day. It is also the longest emergency access.
+/// Duration of an approved access, half a working day. It is also the longest emergency access.
 pub const ACCESS_MS: u64 = 4 * HOUR_MS;
-/// Root on a server can change a rule without approvers after this notice, in case they are gone.
+/// Delay after which root on a server can change an approval rule without its approvers, in case they are no
+/// longer available.
 pub const NOTICE_MS: u64 = REQUEST_MS;
-/// An emergency access that no approver has acknowledged is reported this long.
+/// How long an emergency access is reported if no approver acknowledges it.
 pub const EMERGENCY_REPORTED_MS: u64 = 30 * 24 * HOUR_MS;
-/// So many approvers must agree.
+/// Number of approvers who must agree.
 pub const AGREEMENTS: usize = 2;
 pub const APPROVERS_MAX: usize = 20;
-/// A reason is a sentence or two.
+/// Maximum length of a reason, which is a sentence or two.
 pub const REASON_BYTES_MAX: usize = 500;
 
-/// What the rule guards.
+/// An action that the approval rule guards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guarded {
     /// Reading or changing a project's resources without being its member. Its approval is limited in time.
@@ -58,12 +59,12 @@ impl Guarded {
     }
 }
 
-/// One action that needs approval. An approval covers only a command with an equal need.
+/// One action that needs approval. An approval covers only a command whose `ApprovalNeed` is equal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalNeed {
-    /// Whose rule applies; none: the city's.
+    /// The project whose rule applies; `None` for the city's rule.
     pub rule: Option<ProjectId>,
-    /// The project that it concerns.
+    /// The project that the action concerns.
     pub project: Option<ProjectId>,
     pub action: Guarded,
     pub subject: Subject,
@@ -83,13 +84,13 @@ impl ApprovalNeed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     pub need: ApprovalNeed,
-    /// None: root on a server.
+    /// The requesting user; `None` for root on a server.
     pub requester: Option<UserId>,
     pub reason: String,
     pub requested_at: Timestamp,
     /// The approvers who have agreed. A requester who is an approver is the first.
     pub agreed: BTreeSet<UserId>,
-    /// None: it waits for approvers.
+    /// `None` while the request waits for approvers.
     pub valid_from: Option<Timestamp>,
     pub expires_at: Timestamp,
     pub is_emergency: bool,
@@ -100,7 +101,7 @@ impl Approval {
         self.valid_from.is_some_and(|from| from <= now) && now < self.expires_at
     }
 
-    /// Whether it is still shown. An emergency access is reported after its end too.
+    /// Whether the approval is still listed. An emergency access is also reported after its end.
     pub fn is_listed(&self, now: Timestamp) -> bool {
         match self.is_emergency {
             true => now.since_ms(self.requested_at) < EMERGENCY_REPORTED_MS,
@@ -111,7 +112,7 @@ impl Approval {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApprovalEvent {
-    /// Zero approvers: the rule is off.
+    /// The rule was set. With zero approvers, it is off.
     RuleSet {
         approvers: u64,
     },

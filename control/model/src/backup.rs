@@ -16,32 +16,32 @@ use crate::{
 };
 
 const MINUTE_MS: u64 = 60_000;
-/// After a failure it is tried again that late.
+/// Delay before a failed backup is retried.
 pub const RETRY_MS: u64 = 30 * MINUTE_MS;
-/// More are no backups any more but an archive.
+/// Maximum number of backups that a schedule may retain. Backups are not meant as a long-term archive.
 pub const KEEP_MAX: u16 = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSchedule {
-    /// None: all of its project.
+    /// The volume to back up; `None` for all volumes of the project.
     pub volume: Option<ResourceId>,
     pub every: Every,
-    /// So many minutes after the beginning of each hour, day or week, in UTC. A week begins on Monday.
+    /// Minutes after the start of each hour, day or week, in UTC. A week starts on Monday.
     pub at_minute: u16,
-    /// The last backups of so many hours, days or weeks stay.
+    /// Number of hours, days or weeks whose last backup is retained.
     pub keep: u16,
     pub folder: String,
-    /// By which a server knows that it sees this folder and no empty one of the same name.
+    /// The repository's id. It lets a server tell the backup folder from an empty folder at the same path.
     pub repository: Digest,
-    /// Opens the repository. People have a passphrase of their own, which the city does not know. Empty with
-    /// `wrapped_key`.
+    /// The key that opens the repository. Users have a passphrase of their own, which the city does not know.
+    /// Empty if `wrapped_key` is set.
     pub key: String,
-    /// When somebody last asked for backups out of turn.
+    /// When an unscheduled backup was last requested.
     pub asked_at: Option<Timestamp>,
-    /// Written by the servers, like the following.
+    /// This field and the following ones are written by the servers.
     pub run: Option<BackupRun>,
     pub volumes: BTreeMap<ResourceId, VolumeBackups>,
-    /// With `volume`, it saves the other volumes of that volume's VM.
+    /// If `volume` is set, the other volumes of that volume's VM are saved too.
     #[serde(default, with = "Since::<3>")]
     pub has_all_disks: bool,
     /// `key`, wrapped with the key of the schedule's project.
@@ -70,31 +70,31 @@ impl Every {
     }
 }
 
-/// Who makes backups now.
+/// Identifies the node that is currently making backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRun {
     pub node: NodeId,
     pub since: Timestamp,
 }
 
-/// What became of the backups of one volume.
+/// Backup status of one volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeBackups {
     pub last: Option<VolumeBackup>,
-    /// When one was last read back and found to be what had been saved.
+    /// When a backup was last read back and verified.
     pub checked_at: Option<Timestamp>,
-    /// Of the last try, if it failed.
+    /// Error of the last attempt, if it failed.
     pub failure: Option<BackupFailure>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeBackup {
-    /// It has what was in the volume then.
+    /// The backup holds the volume's contents at this time.
     pub at: Timestamp,
-    /// Who wrote it.
+    /// The node that wrote the backup.
     pub node: NodeId,
     pub size_bytes: u64,
-    /// What it takes in the folder beside the backups before it.
+    /// Space that this backup adds to the earlier backups in the folder.
     pub added_bytes: u64,
 }
 
@@ -105,7 +105,7 @@ pub struct BackupFailure {
 }
 
 impl BackupSchedule {
-    /// The last moment at which there was to be a backup.
+    /// The most recent time at which a backup was scheduled.
     pub fn last_turn(&self, now: Timestamp) -> Timestamp {
         // The first day of the epoch was a Thursday.
         const MONDAY_MS: u64 = 4 * 24 * 60 * MINUTE_MS;
@@ -123,26 +123,27 @@ impl BackupSchedule {
         !is_saved && known.failure.as_ref().is_none_or(may_retry)
     }
 
-    /// Whether the last backup of a volume is older than any that are kept.
+    /// Whether the last backup of a volume is older than the retention period.
     pub fn has_expired(&self, volume: ResourceId, now: Timestamp) -> bool {
         let last = self.volumes.get(&volume).and_then(|known| known.last);
         last.is_none_or(|last| now.since_ms(last.at) > u64::from(self.keep) * self.every.ms())
     }
 
-    /// Whether people have to know that a backup is missing: it failed, or nobody has begun it for a while.
+    /// Whether to warn that a backup is missing: it failed, or no node has started it for a while.
     pub fn is_overdue(&self, volume: ResourceId, covered_since: Timestamp, now: Timestamp) -> bool {
         let known = self.volumes.get(&volume);
         let last = known.and_then(|known| known.last).map(|last| last.at);
         let has_failed = known.is_some_and(|known| known.failure.is_some());
         let turn = self.last_turn(now);
         let is_missed = last.is_none_or(|last| last < turn);
-        // A large volume takes its time.
+        // A large volume takes long to back up, so a running backup gets two schedule periods before it is
+        // overdue.
         let runs = self.run.is_some_and(|run| now.since_ms(run.since) < 2 * self.every.ms());
         has_failed || is_missed && !runs && now.since_ms(turn.max(covered_since)) > RETRY_MS
     }
 }
 
-/// A backup, as its folder has it.
+/// A backup as stored in its folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedVolume {
     pub id: Digest,
@@ -152,14 +153,14 @@ pub struct SavedVolume {
     pub name: Name,
     pub at: Timestamp,
     pub size_bytes: u64,
-    /// A VM booted from it.
+    /// A VM booted from the volume.
     pub boots: bool,
     #[serde(default, with = "Since::<3>")]
     pub set: Option<BackupSet>,
 }
 
 impl SavedVolume {
-    /// Whether both were taken from one VM at one instant.
+    /// Whether both backups were taken from one VM at one instant.
     pub fn fits(&self, other: &Self) -> bool {
         self.set.is_some() && (self.set, self.at) == (other.set, other.at)
     }

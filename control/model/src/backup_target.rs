@@ -30,16 +30,18 @@ pub struct BackupTarget {
     pub access: TargetAccess,
     pub settings: TargetSettings,
     pub added_at: Timestamp,
-    /// The turn of the last requested run.
+    /// When a backup run was last requested. The request counts as a scheduled backup time.
     pub requested_at: Timestamp,
-    /// The index at which a project that the target leaves out was last deleted.
+    /// The Raft index at which a project that the target excludes was last deleted. The audit log may name
+    /// that project up to this index, so the target must not get those entries.
     pub audit_withheld_through: u64,
     pub locks: TargetLocks,
-    /// A node without an entry has not tried the target yet.
+    /// Each node's ability to reach the target. A node without an entry has not tried yet.
     pub reach: BTreeMap<NodeId, TargetReach>,
 }
 
-/// In a bucket with object lock: all objects that existed at `listed_at` are locked until `until`.
+/// Lock status of an S3 bucket with object lock: all objects that existed at `listed_at` are locked until
+/// `until`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetLocks {
     pub listed_at: Timestamp,
@@ -58,25 +60,25 @@ pub struct TargetAccess {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetProtection {
-    /// The folder is lost with its server.
+    /// The folder is on a server's own disk, so the backups are lost with that server.
     OwnDisk { device: String },
     /// An intruder who controls a server can delete the backups.
     Deletable,
-    /// Nobody in the city can destroy a backup for this long.
+    /// No user of the city can destroy a backup during the lock period.
     Locked { lock_s: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetSettings {
-    /// None: unknown, so projects with a residency policy are left out.
+    /// The target's country. If `None` (unknown), projects with a residency policy are left out.
     pub country: Option<Country>,
     /// Only projects whose most sensitive class is one of these are sent.
     pub classes: BTreeSet<DataClass>,
     pub every_s: u64,
-    /// A scheduled turn, in minutes after Monday 00:00 UTC.
+    /// One of the scheduled backup times, in minutes after Monday 00:00 UTC.
     pub at_minute: u16,
     pub retention: BackupRetention,
-    /// The city only reads the target.
+    /// While paused, the city reads the target but writes nothing to it.
     pub is_paused: bool,
 }
 
@@ -98,7 +100,7 @@ impl TargetSettings {
         self.every_s.max(1).saturating_mul(1000)
     }
 
-    /// The last scheduled turn.
+    /// The most recent scheduled backup time.
     pub fn scheduled_turn(&self, now: Timestamp) -> Timestamp {
         let every_ms = self.every_ms();
         let offset_ms = u64::from(self.at_minute) * MINUTE_MS % every_ms;
@@ -116,7 +118,7 @@ impl BackupTarget {
         self.settings.scheduled_turn(now).max(self.requested_at)
     }
 
-    /// A full target counts: it can still be read and pruned.
+    /// Whether the node reaches the target. A full target counts: it can still be read and pruned.
     pub fn is_reached_by(&self, node: NodeId) -> bool {
         let is_usable =
             |it: &TargetReach| it.fault.as_ref().is_none_or(|it| it.kind == TargetFaultKind::Full);
@@ -136,12 +138,13 @@ pub struct TargetFault {
     pub why: String,
 }
 
-/// In the order of how much a fault reveals about the target itself.
+/// Kinds of fault, ordered by how much they reveal about the target itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TargetFaultKind {
     /// The node lacks the city's secret.
     NodeLocked,
-    /// Also a refused login, and a location without the target's identity.
+    /// The node cannot reach the target. Includes a refused login, and a location that lacks the target's
+    /// identity marker.
     Unreachable,
     Hung,
     Full,
@@ -150,7 +153,7 @@ pub enum TargetFaultKind {
 /// The cities that this one was rebuilt from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CityLineage {
-    /// The oldest first.
+    /// Ancestor cities, oldest first.
     pub ancestors: Vec<AncestorCity>,
     /// The target from which the lost objects have yet to be restored.
     pub recovery: Option<Name>,
@@ -167,12 +170,12 @@ pub struct CityLineage {
 /// The kind of the operation that restores all lost objects.
 pub const RECOVERY_KIND: &str = "city_recovery";
 
-/// The parameters of that operation.
+/// The parameters of the recovery operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryChoice {
-    /// None: the time that was chosen at the rebuild, or else the newest backups.
+    /// Time to recover to. Defaults to the time chosen at the rebuild, or else the newest backups.
     pub to: Option<Timestamp>,
-    /// None: any target.
+    /// Target to recover from; `None` for any target.
     pub from: Option<Name>,
 }
 
@@ -181,17 +184,18 @@ pub struct AncestorCity {
     pub city: CityId,
     /// The time of the state that was restored.
     pub state_at: Timestamp,
-    /// The target that had the state. None: it came from a file.
+    /// The target that had the state; `None` if the state came from a file.
     pub target: Option<Name>,
     /// The time that the administrator chose. Later backups of that city are restored only on request.
     pub restored_to: Option<Timestamp>,
-    /// What a target has received later, by its own clock, may be forged.
+    /// Data that a target received after this time, by its own clock, may be forged.
     pub trusted_until: Option<Timestamp>,
     pub rebuilt_at: Timestamp,
 }
 
 impl CityLineage {
-    /// The last arrival that is trusted for a snapshot of another city. An intruder can also name an earlier or unknown city.
+    /// For a backup made by another city, the latest arrival time at the target that is trusted. The limit
+    /// also covers earlier and unknown cities, because an intruder can put any city's id into a backup.
     pub fn trusted_until(&self, city: CityId) -> Option<Timestamp> {
         let first = self.ancestors.iter().position(|it| it.city == city).unwrap_or(0);
         self.ancestors.iter().skip(first).filter_map(|it| it.trusted_until).min()

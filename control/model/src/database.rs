@@ -33,11 +33,11 @@ use crate::{
     root::{Recipe, Software},
 };
 
-/// As many as a database needs to lose one and go on being safe.
+/// Enough members for a database to lose one and still commit durably.
 pub const MEMBERS_MAX: u8 = 3;
-/// Of users, and of databases within one.
+/// Maximum number of users, and of logical databases, in one database.
 pub const NAMES_MAX: usize = 100;
-/// What a member takes at least: less does not start.
+/// Minimum resources of a member; it does not start with less.
 pub const RESOURCES_MIN: Resources = Resources { vcpus: 1, memory_mib: 256, disk_mib: 512 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ impl Engine {
         }
     }
 
-    /// What people call it.
+    /// The engine's product name.
     pub const fn product(self) -> &'static str {
         match self {
             Self::Postgres => "PostgreSQL",
@@ -72,7 +72,7 @@ impl Engine {
         }
     }
 
-    /// Which of its versions read each other's data, by the first of its numbers.
+    /// The major version. Versions with the same major version read each other's data.
     pub fn major(self, version: &str) -> &str {
         let numbers = match self {
             Self::Postgres => 1,
@@ -86,7 +86,7 @@ impl Engine {
         Software::Engine(self).recipes().find(|recipe| recipe.version == major)
     }
 
-    /// Where its clients expect it. One further is the port for reading only.
+    /// The engine's standard port. The next higher port serves read-only connections.
     pub const fn port(self) -> u16 {
         match self {
             Self::Postgres => 5432,
@@ -101,59 +101,60 @@ impl fmt::Display for Engine {
     }
 }
 
-/// When a client is told that its transaction is safe.
+/// Determines when a commit is acknowledged to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Durability {
-    /// A second member has it too. While there is none, commits wait.
+    /// A second member must have the transaction too. While there is no second member, commits wait.
     Replicated,
-    /// The same; but while there is none, the primary alone suffices.
+    /// Like `Replicated`, but while there is no second member, the primary alone suffices.
     Degrading,
-    /// The primary has it. A failover may lose the last ones.
+    /// The primary alone suffices. A failover may lose the latest transactions.
     Local,
 }
 
-/// What is asked for.
+/// The spec of a database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Database {
     pub engine: Engine,
     pub members: u8,
-    /// What each member takes of its node.
+    /// Resources that each member uses on its node.
     pub resources: Resources,
     pub durability: Durability,
-    /// Whose guests reach it; decided when it is made: the project's own.
+    /// Network whose guests can reach the database. Set at creation to the project's own network.
     pub network: Option<ResourceId>,
-    /// Where they reach it, on whichever node they are. Decided when it is made.
+    /// Addresses at which guests on any node reach the database. Set at creation.
     pub addresses: BTreeSet<IpAddr>,
-    /// Who may use it, each with what a password is checked against, in the form of the engine: see [`verifiers`].
+    /// Users with their password verifiers, in the engine's format; see [`verifiers`].
     pub users: BTreeMap<Name, String>,
-    /// Names of the databases in it.
+    /// Names of the logical databases.
     pub schemas: BTreeSet<Name>,
-    /// What each of them can do beyond its engine, for example `postgis`.
+    /// Extensions enabled in each logical database, for example `postgis`.
     pub extensions: BTreeSet<Name>,
-    /// How often its engines were to be restarted.
+    /// Number of engine restarts requested so far.
     pub restarts: u64,
-    /// How clients reach it who are in none of the project's networks; none: not at all.
+    /// Access for clients outside the project's networks; `None` if there is none.
     pub outside: Option<Outside>,
-    /// The platform's own password and the key of the backups follow from it: see [`Encryption`].
+    /// The secret from which the platform's own password and the backup key are derived; see [`Encryption`].
     pub secret: Digest,
-    /// The last backup of everything is to be younger than that.
+    /// Requests a full backup: one is due if the last full backup is older than this time.
     pub full_after: Timestamp,
-    /// It begins with what is in the backups of another one.
+    /// Set if the database starts from the backups of another database.
     pub from: Option<Restore>,
-    /// By which it sorts text, for example `pt-PT`; decided when it is created. None: the engine's default.
+    /// Locale for sorting text, for example `pt-PT`; fixed at creation. `None` uses the engine's default.
     #[serde(default, with = "Since::<3>")]
     pub locale: Option<String>,
     #[serde(default, with = "Since::<3>")]
     pub settings: settings::Settings,
     #[serde(default, with = "Since::<3>")]
     pub encryption: Encryption,
-    /// The major version of its data. None: that of release 0.3.
+    /// The major version of the data. `None` means the version of release 0.3.
     #[serde(default, with = "Since::<4>")]
     pub version: Option<String>,
-    /// The oldest first.
+    /// Former versions, oldest first.
     #[serde(default, with = "Since::<4>")]
     pub former_versions: Vec<FormerVersion>,
-    /// When it was last restored in place; 0: never. Earlier backup files belong to another history.
+    /// When the database was last restored in place; 0 if never. Earlier backup files belong to another
+    /// history.
     #[serde(default, with = "Since::<4>")]
     pub restored_at: Timestamp,
     /// The inner database that clients use by default, if it was restored from fetched files.
@@ -161,7 +162,8 @@ pub struct Database {
     pub main_schema: Option<Name>,
 }
 
-/// Whether a database's disks are encrypted, and what its `secret` is worth without the key of its project.
+/// Whether a database's disks are encrypted, and what can be derived from its `secret` without the project
+/// key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Encryption {
     /// `secret` alone gives the platform's password and the key of the backups.
@@ -169,10 +171,11 @@ pub enum Encryption {
     Off,
     /// `secret` is only a salt: password and backup key are derived with the project key.
     FromCreation,
-    /// New backups need the project key. The password, and backups from before the conversion, do not. The leader soon
-    /// replaces it with `Wrapped`.
+    /// Encrypted after creation. New backups need the project key; the password and older backups do not. The
+    /// leader soon changes this state to `Wrapped`.
     Converted,
-    /// Converted, and `secret` is zeros: this is the secret, wrapped with the project key.
+    /// Like `Converted`, but `secret` is zeroed, and the real secret is stored here, wrapped with the project
+    /// key.
     Wrapped(crate::keys::WrappedSecret),
 }
 
@@ -182,77 +185,79 @@ impl Encryption {
     }
 }
 
-/// What a user's password is checked against. During a rotation that of the former password follows, after a blank.
+/// Splits a user's stored password verifiers. During a rotation, the former password's verifier follows after
+/// a blank.
 pub fn verifiers(stored: &str) -> impl Iterator<Item = &str> {
     stored.split_whitespace()
 }
 
-/// An address outside that leads to a database.
+/// An external address that leads to a database.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outside {
-    /// None asked for: any that has room.
+    /// Requested external network; `None` for any that has a free address.
     pub external: Option<ResourceId>,
-    /// None asked for: a free one.
+    /// Requested address; `None` for any free address.
     pub address: Option<Ipv4Addr>,
-    /// Who may come.
+    /// Source ranges that may connect.
     pub from: BTreeSet<IpRange>,
 }
 
-/// Where a database comes from.
+/// The source from which a database is restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     pub of: ResourceId,
-    /// Of that one: with it its backups are read.
+    /// Secret of the source database, needed to read its backups.
     pub secret: Digest,
-    /// As it was then; none: all that was saved.
+    /// Point in time to restore to; `None` restores everything that was saved.
     pub to: Option<Timestamp>,
-    /// With what was set aside then.
+    /// Includes the diverged transactions that were set aside at this time.
     pub aside: Option<Timestamp>,
-    /// Of that one.
+    /// Encryption of the source database.
     #[serde(default, with = "Since::<3>")]
     pub encryption: Encryption,
-    /// The backups of that one which have the moment.
+    /// The source database's backup period that contains the target time.
     #[serde(default, with = "Since::<4>")]
     pub period: Period,
 }
 
-/// How far the backups of a database are.
+/// Backup status of a database.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
-    /// When the last one of everything was made; 0: there is none.
+    /// Time of the last full backup; 0 if there is none.
     pub full_at: Timestamp,
-    /// Up to when the database can be restored.
+    /// The latest time to which the database can be restored.
     pub until: Timestamp,
-    /// When it was restored on trial last; 0: never.
+    /// Time of the last test restore; 0 if there was none.
     pub checked_at: Timestamp,
-    /// The last that were set aside, the oldest first.
+    /// The most recent sets of diverged transactions, oldest first.
     pub aside: Vec<Aside>,
-    /// Nodes that keep them.
+    /// Nodes that store the backups.
     pub holders: BTreeSet<NodeId>,
-    /// What they take on each holder. Rounded up, so that it seldom changes.
+    /// Size of the backups on each holder. Rounded up, so that it seldom changes.
     #[serde(default, with = "Since::<3>")]
     pub size_mib: u64,
 }
 
-/// So many of them are told.
+/// Maximum number of reported sets of diverged transactions.
 pub const ASIDE_MAX: usize = 10;
 /// How far back a database can be restored.
 pub const BACKUP_RETENTION_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// What a former primary had, and nobody else: no client was told that it is safe, or safety was not asked for.
+/// Diverged transactions: those that only a former primary had at a failover. Either no client got an
+/// acknowledgement for them, or synchronous replication was not requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aside {
-    /// When the first of them was.
+    /// Time of the first diverged transaction.
     pub at: Timestamp,
     pub transactions: u64,
 }
 
-/// What a member is busy with, as it says when it is asked.
+/// A member's current activity, as it reports on request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activity {
     pub connections: u64,
     pub connections_max: u64,
-    /// How old the last is that it took from its primary; none: it follows nobody.
+    /// Age of the last transaction that the member received from its primary; `None` if it is not a replica.
     pub behind_ms: Option<u64>,
     pub used_mib: u64,
     pub storage_mib: u64,
@@ -286,7 +291,7 @@ impl Database {
         }
     }
 
-    /// Whether transactions may be safe when the primary alone has them.
+    /// Whether a transaction may be committed when only the primary has it.
     pub fn may_be_alone(&self) -> bool {
         self.members == 1 || self.durability != Durability::Replicated
     }
@@ -296,13 +301,14 @@ impl Database {
         stated.or(Software::Engine(self.engine).original()).expect("each engine has a version in Debian 12")
     }
 
-    /// The period of the backups that it makes now.
+    /// The time span of the backups made with the database's current version.
     pub fn period(&self) -> Period {
         let since = self.former_versions.last().map(|it| it.until.plus_ms(1)).unwrap_or_default();
         Period { since: since.max(self.restored_at), until: None }
     }
 
-    /// Each version that it has had, with the period of its backups. The current one is the last.
+    /// Each version that the database has had, with the period of its backups. The current version is the
+    /// last.
     pub fn periods(&self) -> Vec<(&str, Period)> {
         let mut since = Timestamp::default();
         let former = self.former_versions.iter().map(|it| {
@@ -314,28 +320,29 @@ impl Database {
     }
 }
 
-/// Where a database is, and who takes writes.
+/// Placement of a database's members, and which one is the primary.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatabaseStatus {
     pub members: BTreeMap<NodeId, Member>,
-    /// None while one is being chosen.
+    /// `None` while a primary is being chosen.
     pub primary: Option<NodeId>,
-    /// The primary before, while another one is chosen.
+    /// The previous primary, while a new one is being chosen.
     pub former: Option<NodeId>,
-    /// Whether the former primary is asked to stop in order. The others follow it until it has.
+    /// True in a switchover: the former primary stops gracefully, and the replicas follow it until it has
+    /// stopped.
     pub is_planned: bool,
-    /// Index of the command since which there is this primary, or none.
+    /// Index of the command that installed the current primary, or left the database without one.
     pub term: Epoch,
     pub since: Timestamp,
-    /// Index of the last change of who there is. What a member says is valid for the revision that it acts on.
+    /// Index of the last membership change. A member's report is valid for the revision that it acts on.
     pub revision: u64,
-    /// Of what is asked for: what the primary has carried out.
+    /// Generation of the spec that the primary has applied.
     pub generation: u64,
     pub backup: Backup,
     /// The one member that may restart its engine for new resources or settings.
     #[serde(default, with = "Since::<3>")]
     pub restarting: Option<NodeId>,
-    /// It is in the trash and its engines are stopped: its members take only disk space.
+    /// The database is in the trash and its engines are stopped, so its members use only disk space.
     #[serde(default, with = "Since::<3>")]
     pub is_dormant: bool,
     /// The revision of its root for which running members restart. A member that starts takes the newest in any case.
@@ -343,7 +350,7 @@ pub struct DatabaseStatus {
     pub update_to: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
     pub upgrade: Option<Box<Upgrade>>,
-    /// It starts from [fetched] files, and admits no clients yet.
+    /// The database is starting from [fetched] files, and admits no clients yet.
     #[serde(default, with = "Since::<4>")]
     pub is_restoring: bool,
 }
@@ -354,17 +361,17 @@ impl DatabaseStatus {
         self.upgrade.as_deref().filter(|it| it.phase.can_fail() || it.phase == UpgradePhase::Resyncing)
     }
 
-    /// Whether its primary has stopped to convert its data.
+    /// Whether the primary has stopped to convert the data.
     pub fn is_converting(&self) -> bool {
         self.upgrade.as_ref().is_some_and(|it| it.phase == UpgradePhase::Converting)
     }
 
-    /// It was in use, and no server has anything of it.
+    /// Whether the database was in use and no server has any of its data left.
     pub fn is_lost(&self) -> bool {
         self.members.is_empty() && self.generation > 0
     }
 
-    /// Those who have, together, every transaction that a client was told is safe.
+    /// The confirmed members. Together they have every acknowledged transaction.
     pub fn confirmed(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.iter().filter(|(_, member)| member.is_confirmed).map(|(node, _)| *node)
     }
@@ -372,30 +379,33 @@ impl DatabaseStatus {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The grant by which it is on its node.
+    /// The epoch of the member's placement.
     pub epoch: Epoch,
-    /// One of those on whom a transaction is before its client is told that it is safe. Never the primary itself.
+    /// The member is a synchronous replica: it can receive a transaction before the commit is acknowledged.
+    /// Never set for the primary.
     pub is_confirmed: bool,
-    /// It is to go as soon as the others have everything without it.
+    /// The member will be removed as soon as the other members have all of the data.
     pub is_leaving: bool,
-    /// How far it is, while a primary is chosen.
+    /// The member's log position, while a primary is being chosen.
     pub position: Option<Position>,
     pub phase: MemberPhase,
     pub since: Timestamp,
-    /// What stands in the way, for people.
+    /// Human-readable description of what blocks the member.
     pub message: Option<String>,
-    /// The highest sequence number that it has reported. Data with a lower number is an older copy, and does not count.
+    /// The highest sequence number that the member has reported. If its data later shows a lower number, the
+    /// data is an outdated copy and is not trusted.
     #[serde(default, with = "Since::<3>")]
     pub sequence: u64,
     #[serde(default, with = "Since::<3>")]
     pub health: MemberHealth,
-    /// When its count of out-of-memory kills rose last.
+    /// When the member's count of out-of-memory kills last rose.
     #[serde(default, with = "Since::<3>")]
     pub oom_killed_at: Option<Timestamp>,
-    /// It was placed when its database was encrypted, or has reported since that its disk is.
+    /// The member was placed when its database was already encrypted, or has since reported an encrypted
+    /// disk.
     #[serde(default, with = "Since::<3>")]
     pub is_encrypted: bool,
-    /// Where on its node; none: on the system disk.
+    /// The member's disk on its node; `None` for the system disk.
     #[serde(default, with = "Since::<3>")]
     pub disk: Option<crate::DiskId>,
 }
@@ -425,22 +435,23 @@ impl Member {
 pub struct MemberHealth {
     /// How far a replica is behind its primary.
     pub lag_s: u64,
-    /// Commits of a primary's clients that have waited for a replica for more than a second.
+    /// Number of client commits at the primary that have waited more than a second for a replica.
     pub waiting_commits: u64,
     /// Processes that the kernel has killed for lack of memory since the member was created.
     pub oom_kills: u64,
-    /// Why a probe's write does not commit at the primary.
+    /// The error if a health probe's test write does not commit at the primary.
     pub write_error: Option<String>,
-    /// The generation of the database whose settings it has applied, as far as a running engine can.
+    /// The database generation whose settings the member has applied, as far as a running engine can.
     pub configured: u64,
-    /// The rest takes effect when its engine restarts.
+    /// Some changed settings take effect only when the engine restarts.
     pub needs_restart: bool,
-    /// False also while that is not known.
+    /// Whether the member's disk is encrypted; also false while that is unknown.
     pub is_encrypted: bool,
-    /// Its engine has to restart as a replica, usually for an updated package. A primary requests a switchover with this.
+    /// The engine needs a restart, usually for an updated package, and must be a replica for that. A primary
+    /// sets this to request a switchover.
     #[serde(default, with = "Since::<4>")]
     pub is_outdated: bool,
-    /// The revision of the root in which its engine runs. None: it runs on its node's packages.
+    /// The revision of the root in which the engine runs; `None` if it runs on the node's packages.
     #[serde(default, with = "Since::<4>")]
     pub root: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
@@ -452,17 +463,17 @@ pub struct MemberHealth {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberPhase {
-    /// It is made, or starts.
+    /// The member is being created or started.
     Starting,
-    /// It takes writes.
+    /// The member accepts writes.
     Serving,
-    /// It has what the primary has, but for moments.
+    /// The member replicates the primary, at most moments behind.
     Following,
-    /// It does not answer, or ends again and again.
+    /// The member does not respond, or crashes repeatedly.
     Failing,
 }
 
-/// How far a member's log goes; a later one has everything of an earlier one.
+/// A position in a member's log. A later position includes everything up to an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Position {
     /// PostgreSQL's timeline: rises with each new primary. 0 where the engine has none.

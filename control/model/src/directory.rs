@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ProjectId, UserId};
 
-/// The id of the domain that every city has. It is not an entry.
+/// The id of the domain that every city has. It is built in, and not stored as a directory entry.
 pub const DEFAULT_DOMAIN: &str = "default";
-/// The id of the city's own region. It is not an entry.
+/// The id of the city's own region. It is built in, and not stored as a directory entry.
 pub const HOME_REGION: &str = "RegionOne";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,11 +75,11 @@ impl fmt::Display for EntryKey {
     }
 }
 
-/// An entry in the state.
+/// A directory entry with its version, as the state stores it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registered {
     pub entry: Entry,
-    /// 1 at its creation, and one more after each change.
+    /// Starts at 1 and is incremented by each change.
     pub version: u64,
 }
 
@@ -188,7 +188,7 @@ pub struct Credential {
     pub blob: Blob,
 }
 
-/// Text that may be secret. Neither the audit log nor debug output has it.
+/// Text that may be secret, so it is left out of the audit log and of `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blob(pub String);
 
@@ -239,7 +239,7 @@ impl Entry {
         }
     }
 
-    /// The entry with an empty blob.
+    /// A copy of the entry with its secret `Blob` emptied.
     pub fn redacted(&self) -> Self {
         let mut entry = self.clone();
         if let Self::Policy(StoredPolicy { blob, .. }) | Self::Credential(Credential { blob, .. }) =

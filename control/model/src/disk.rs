@@ -15,84 +15,86 @@ use crate::{
     iscsi::{Chap, Lun},
 };
 
-/// In MiB: 10 GiB. Less is gained than the system disk has left.
+/// Minimum disk size, 10 GiB. A smaller disk would add less space than the system disk has free.
 pub const SIZE_MIB_MIN: u64 = 10 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
-    /// As its node found it last.
+    /// The node's latest observation of the disk.
     pub seen: DiskSeen,
-    /// Its copies are being moved away, and no new ones come.
+    /// The disk's replicas are being moved away, and it gets no new ones.
     pub is_leaving: bool,
-    /// Since when there is the fault that was seen.
+    /// When the observed fault began.
     pub faulty_since: Option<Timestamp>,
-    /// The SAN that it is on. All disks of one SAN are one failure domain, whichever nodes have them.
+    /// The SAN that the disk is on. All disks of one SAN are one failure domain, whichever nodes have them.
     #[serde(default, with = "Since::<3>")]
     pub san: Option<Name>,
 }
 
 impl Disk {
-    /// Whether new copies may go there.
+    /// Whether the disk accepts new replicas.
     pub fn takes_copies(&self) -> bool {
         !self.is_leaving && self.faulty_since.is_none()
     }
 }
 
-/// What a node sees of a disk that was added to it.
+/// A node's observation of a disk that was added to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSeen {
-    /// By which people find it in the server: maker, model and serial number where the disk tells them.
+    /// A name by which people find the disk in the server: maker, model and serial number, if the disk
+    /// reports them.
     pub name: String,
-    /// Room for copies.
+    /// Capacity for replicas.
     pub size_mib: u64,
-    /// Why what is on it cannot be used; none: it can.
+    /// Why the disk's contents cannot be used; `None` if the disk is healthy.
     pub fault: Option<String>,
 }
 
-/// What became of a disk.
+/// A change in a disk's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskChange {
-    /// Copies of volumes go there from now on.
+    /// The disk accepts volume replicas from now on.
     Added,
-    /// Its copies are moved away.
+    /// The disk's replicas are being moved away.
     Leaving,
-    /// Its node does not use it any more.
+    /// The node no longer uses the disk.
     Removed,
     Failed {
         why: String,
     },
-    /// It can be used again.
+    /// The disk is usable again.
     Back,
 }
 
-/// A disk of a server, added or not, as people choose it.
+/// A disk of a server, added or not, as offered to the user for selection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// As the server calls it until its next start.
+    /// Device path, valid until the server's next boot.
     pub path: String,
-    /// As it is called for good, if it tells a serial number; otherwise its path.
+    /// Persistent name if the device reports a serial number; otherwise its path.
     pub name: String,
     pub model: String,
     pub size_mib: u64,
-    /// Why it cannot be added; none: nothing is on it.
+    /// Why the device cannot be added; `None` if it is empty.
     pub in_use: Option<DeviceUse>,
 }
 
-/// What a disk is used for.
+/// The current use of a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeviceUse {
-    /// It was added.
+    /// The disk was added to the node for volumes.
     Volumes(DiskId),
-    /// Something that is not ours.
+    /// The disk is used by something other than the platform.
     Other {
-        /// As the end of a sentence that begins with the disk.
+        /// Describes the use, as the end of a sentence whose subject is the disk.
         what: String,
-        /// What to type on the server to have it unused; none: it cannot be.
+        /// Command to run on the server to free the disk; `None` if it cannot be freed.
         empty_with: Option<String>,
     },
 }
 
-/// The SAN of a LUN whose administrator names none. Two portals or targets may well be one SAN.
+/// The SAN name used when the administrator gives none for a LUN. All such LUNs share it, because different
+/// portals or targets may well be one SAN.
 pub const DEFAULT_SAN: &str = "default";
 
 /// A disk that a node has to connect or create before it can be added.
@@ -101,7 +103,7 @@ pub enum DiskSource {
     Lun {
         lun: Lun,
         chap: Option<Chap>,
-        /// Bytes of no known format may be overwritten. A known format never is.
+        /// Allows overwriting data in an unrecognised format. Data in a known format is never overwritten.
         may_overwrite: bool,
     },
     /// The platform's logical volume in an LVM volume group: created with this size, or grown to it.

@@ -12,9 +12,9 @@ use crate::{Epoch, Name, NodeId, ResourceId, database::Engine, network::node::Ne
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoints {
     pub databases: BTreeMap<ResourceId, Endpoint>,
-    /// All nodes that are up: they keep backups.
+    /// All nodes that are up. They store backups.
     pub nodes: Vec<NodeAddress>,
-    /// Those that may not have backups of a database, because of what its project says of its data.
+    /// For each database, the nodes that its project's data rules bar from storing its backups.
     #[serde(default)]
     pub barred: BTreeMap<ResourceId, BTreeSet<NodeId>>,
 }
@@ -22,29 +22,30 @@ pub struct Endpoints {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub engine: Engine,
-    /// Clients that came to the primary of another term are cut off.
+    /// The current primary's term. Clients that connected during another term are disconnected.
     pub term: Epoch,
-    /// None: whoever comes waits for one.
+    /// If `None`, new connections wait for a primary.
     pub primary: Option<NodeAddress>,
-    /// A primary that hands over in order: it takes no new clients, and those that it has may finish.
+    /// A primary that is handing over gracefully: it accepts no new clients, and existing ones may finish.
     #[serde(default)]
     pub handing_over: Option<NodeAddress>,
     /// Members that have to stop following the primary before another one is chosen.
     #[serde(default)]
     pub witnesses: Vec<NodeAddress>,
-    /// Who may log in, with their [verifiers](crate::database::verifiers).
+    /// Users who may log in, with their [verifiers](crate::database::verifiers).
     #[serde(default)]
     pub users: BTreeMap<Name, String>,
-    /// Who may be read from.
+    /// Replicas that may serve reads.
     pub replicas: Vec<NodeAddress>,
-    /// Whom the member on this node follows.
+    /// The upstream member that the member on this node replicates from.
     pub follows: Option<NodeAddress>,
-    /// Behind which routers of this node it is reached, and by which addresses.
+    /// The tenant routers on this node through which clients reach the database, each with the database's
+    /// address in that router.
     pub doors: BTreeSet<(NetNumber, IpAddr)>,
 }
 
 impl Endpoint {
-    /// Whether the member on that node has clients who write.
+    /// Whether the member on `node` serves clients that write.
     pub fn is_served_by(&self, node: NodeId) -> bool {
         self.primary.or(self.handing_over).is_some_and(|place| place.node == node)
     }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, ResourceId, Timestamp, UserId};
 
-/// The daily backups of the city's state that a node keeps: a mistake that is noticed after a weekend can still be looked up.
+/// Number of daily backups of the city's state that a node retains, so that a mistake noticed after a weekend
+/// can still be looked up.
 pub const STATE_BACKUPS_KEPT: usize = 7;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +26,7 @@ pub struct ProjectErasure {
     pub approved_by: Vec<Name>,
     /// The project's managers, who may still fetch the certificate.
     pub managers: BTreeSet<UserId>,
-    /// Its databases: every server removes their backups, also those that it has not reported.
+    /// The project's databases. Every server removes their backups, including those that it has not reported.
     pub databases: BTreeSet<ResourceId>,
     /// The backup folders that were purged, by their paths and the servers that did it.
     pub folders: BTreeMap<(String, Name), Timestamp>,

@@ -13,19 +13,19 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Counts up by one from the city's first event.
+    /// Consecutive number, counted from the city's first event.
     pub sequence: u64,
-    /// Raft index of the command that caused it.
+    /// Raft index of the command that caused the event.
     pub index: u64,
     pub time: Timestamp,
     pub actor: Actor,
     pub subject: Subject,
-    /// Whose tenants may see it; none: the city's operators and auditors.
+    /// The project whose users may see the event. If `None`, only the city's operators and auditors may.
     pub project: Option<ProjectId>,
     pub kind: EventKind,
 }
 
-/// What something is about.
+/// The object that an event or other record refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Subject {
     City,
@@ -43,7 +43,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The field's word for it.
+    /// The standard name of the subject's kind.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::City => "city",
@@ -150,11 +150,11 @@ pub enum EventKind {
         node: NodeId,
         message: String,
     },
-    /// The scheduler no longer wants a copy there.
+    /// The scheduler no longer wants a replica of the image on the node.
     ImageUnassigned {
         node: NodeId,
     },
-    /// The node no longer has its copy.
+    /// The node no longer has its replica of the image.
     ImageReplicaGone {
         node: NodeId,
     },
@@ -181,11 +181,11 @@ pub enum EventKind {
     },
     VmDeletionStarted,
     VmDeleted,
-    /// The node confirmed that it removed what it no longer owned.
+    /// The node confirmed that it removed an evicted unit.
     EvictionFulfilled {
         node: NodeId,
     },
-    /// Every server can read more than before, and from now on it is written.
+    /// Every server can read a newer format level, which is written from now on.
     LevelRaised {
         level: Level,
     },
@@ -196,7 +196,7 @@ pub enum EventKind {
     ResourceDeleted {
         name: Name,
     },
-    /// Something of a node's networks had been changed by hand or had died.
+    /// Part of a node's network configuration had been changed by hand or had died, and was repaired.
     NetworkRepaired {
         what: String,
     },
@@ -207,26 +207,26 @@ pub enum EventKind {
     ReplicaAssigned {
         node: NodeId,
     },
-    /// It has every write that was acknowledged.
+    /// The replica has every acknowledged write.
     ReplicaInSync {
         node: NodeId,
     },
-    /// It lacks something, and does not count until it is level again.
+    /// The replica lacks writes, and does not count until it has resynced.
     ReplicaStale {
         node: NodeId,
     },
     ReplicaUnassigned {
         node: NodeId,
     },
-    /// A member of a database comes to a node.
+    /// A member of a database was assigned to a node.
     MemberAssigned {
         node: NodeId,
     },
-    /// Transactions are safe when it has them.
+    /// The member's acknowledgement now commits transactions.
     MemberConfirmed {
         node: NodeId,
     },
-    /// It is away, or lacks something: what it has does not count until it is level again.
+    /// The member is unreachable or lacks data, and does not count until it has resynced.
     MemberUnconfirmed {
         node: NodeId,
     },
@@ -241,11 +241,11 @@ pub enum EventKind {
     PrimaryChosen {
         node: NodeId,
     },
-    /// The city's time was ahead of its clocks.
+    /// The city's time was ahead of the nodes' clocks, and was set back.
     TimeCorrected {
         from: Timestamp,
     },
-    /// What a project says of its data is in force, or follows when that was moved.
+    /// A project's data rules are in force, or will be once its data has moved.
     DataRulesSet {
         is_in_force: bool,
     },
@@ -255,11 +255,11 @@ pub enum EventKind {
     LegalBasisSet {
         country: Country,
     },
-    /// All its servers were lost, and it goes on with what a backup of that time had.
+    /// All of the city's servers were lost, and it continues from a backup of that time.
     CityBegunAgain {
         backup_of: Timestamp,
     },
-    /// Something became of a disk that the node has for volumes.
+    /// The state of one of the node's volume disks changed.
     DiskChanged {
         disk: String,
         to: DiskChange,
@@ -267,21 +267,21 @@ pub enum EventKind {
     VmRenamed {
         name: Name,
     },
-    /// It has another size from its next start on.
+    /// The VM has a new size from its next start.
     VmResized {
         flavor: Name,
     },
-    /// It has other labels.
+    /// The subject's labels changed.
     Labelled,
     ApiTokenCreated {
         name: Name,
     },
     ApiTokenRevoked,
-    /// It had to leave the node, and did not shut down in time.
+    /// The VM had to leave the node, and did not shut down in time.
     VmForcedOff {
         node: NodeId,
     },
-    /// The same as an event of the node, for operators.
+    /// The same as `VmForcedOff`, but recorded for the node, so that operators see it.
     GuestForcedOff {
         vm: VmId,
     },
@@ -295,7 +295,7 @@ pub enum EventKind {
     VmSnapshotTaken {
         name: Name,
     },
-    /// `name` is the snapshot's.
+    /// The VM was reverted to the snapshot `name`.
     VmReverted {
         name: Name,
     },
@@ -308,7 +308,7 @@ pub enum EventKind {
     RouterAddressMoved {
         node: NodeId,
     },
-    /// Its display name, description, metadata, tags or attributes changed.
+    /// The subject's display name, description, metadata, tags or attributes changed.
     Annotated,
     Vm(crate::vm_control::VmEvent),
     ImageChanged,

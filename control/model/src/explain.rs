@@ -10,11 +10,11 @@ pub struct Explanation {
     /// One sentence: placed where and since when, or what it waits for.
     pub summary: String,
     pub nodes: Vec<NodeVerdict>,
-    /// The cheapest thing that an operator can do about it, as a sentence with the command in it.
+    /// The cheapest remedy that an operator has, as a sentence that contains the command.
     pub remedy: Option<String>,
 }
 
-/// The same for the copies of a volume, or the members of a database.
+/// Explains the placement of a volume's replicas or a database's members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopiesExplanation {
     pub summary: String,
@@ -26,7 +26,7 @@ pub struct CopiesExplanation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Staying {
     pub unit: Unit,
-    /// As the end of a sentence: `no other node has room: n2 has …`.
+    /// The reason, as the end of a sentence: `no other node has room: n2 has …`.
     pub why: String,
 }
 
@@ -34,7 +34,7 @@ pub struct Staying {
 pub struct NodeVerdict {
     pub node: NodeId,
     pub name: Name,
-    /// The first check that failed; none: the node is feasible.
+    /// The first check that failed; `None` if the node is feasible.
     pub obstacle: Option<Obstacle>,
 }
 
@@ -59,17 +59,17 @@ pub enum Obstacle {
     Memory { needs: u64, free: u64, total: u64 },
     #[error("has {free} MiB of disk free of {total}, {needs} needed")]
     Disk { needs: u64, free: u64, total: u64 },
-    /// Enough on all disks together, and not on one.
+    /// All disks together have enough space, but no single one does.
     #[error("has {free} MiB free on one disk at most, {needs} needed")]
     OneDisk { needs: u64, free: u64 },
-    /// What is no volume is on the system disk.
+    /// The system disk, which holds everything except volumes, is too full.
     #[error("has {free} MiB free on its system disk, {needs} needed")]
     SystemDisk { needs: u64, free: u64 },
     #[error("has no {engine}")]
     NoEngine { engine: String },
     #[error("has {engine} {has}, {needs} needed")]
     OtherVersion { engine: String, has: String, needs: String },
-    /// Its own packages are not that version, and the city has not built the root yet.
+    /// The node's own packages are not that version, and the city has not built the root yet.
     #[error("has no {root} until the city has built that runtime")]
     NoRoot { root: String },
     #[error("is in {country}, where its data may not be: {forbidden}")]
@@ -79,7 +79,7 @@ pub enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether more room would remove it.
+    /// Whether more capacity would remove the obstacle.
     pub fn is_shortage(&self) -> bool {
         matches!(
             self,

@@ -19,15 +19,15 @@ use crate::{
     volume::{Defect, Mark, ReplicaStorage},
 };
 
-/// What a driver sees, in answer to an op or when asked to observe.
+/// A driver's observation, returned from an op or from a request to observe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fact {
     Vm(VmFact),
-    /// Nothing of this VM is here.
+    /// Nothing of this VM remains on the node.
     VmGone {
         vm: VmId,
     },
-    /// The image is here whole and was checked.
+    /// The node has the complete, verified image.
     ImageHeld {
         image: ImageId,
     },
@@ -39,26 +39,27 @@ pub enum Fact {
     ImageGone {
         image: ImageId,
     },
-    /// Carries our mark but not our record, or no mark at all where only ours should be.
+    /// A VM that is marked as the platform's but lacks the platform's record, or an unmarked one in a place
+    /// reserved for the platform.
     Orphan(Orphan),
     Replica(ReplicaFact),
     Head(HeadFact),
     Member(MemberFact),
-    /// Databases of this kind can be here.
+    /// The node can run databases of this engine.
     Engine {
         engine: Engine,
         version: String,
     },
-    /// Nothing of this replica, head or member is here.
+    /// Nothing of this replica, head or member remains on the node.
     UnitGone {
         unit: Unit,
     },
-    /// A disk was added to this server, and so it is.
+    /// The status of a disk that was added to this server.
     Disk {
         disk: DiskId,
         seen: DiskSeen,
     },
-    /// The server let go of the disk.
+    /// The server has released the disk.
     DiskGone {
         disk: DiskId,
     },
@@ -77,14 +78,15 @@ pub enum Fact {
 pub struct ReplicaFact {
     pub volume: ResourceId,
     pub epoch: Epoch,
-    /// The head that it takes writes from, by its epoch; none: nobody's.
+    /// The epoch of the head from which the replica accepts writes; `None` if there is none.
     pub serves: Option<Epoch>,
     pub size_mib: u64,
-    /// Its process is there: heads and snapshots need it.
+    /// The replica's process is running. Heads and snapshots need it.
     pub is_running: bool,
-    /// Why its process was not started.
+    /// Why the replica's process was not started.
     pub defect: Option<Defect>,
-    /// The administrator's acceptance that it has received.
+    /// The last `accepted` index that the replica has received, by which an administrator allows its use
+    /// despite missing data.
     pub accepted: Option<u64>,
     pub file: ReplicaFile,
 }
@@ -93,7 +95,7 @@ pub struct ReplicaFact {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaFile {
     pub storage: ReplicaStorage,
-    /// The newest request for a check that it has received.
+    /// The newest check request that the replica has received.
     pub check: u64,
     pub is_converting: bool,
 }
@@ -108,31 +110,35 @@ pub struct HeadFact {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HeadRun {
     Running(HeadSync),
-    /// Its process ended otherwise than by our order.
+    /// The head's process exited without being ordered to.
     Lost,
-    /// It ended in order: all replicas in sync are equal.
+    /// The head shut down cleanly: all in-sync replicas are identical.
     Closed,
-    /// It has no order yet, and holds the requests of a guest that is being migrated here.
+    /// The head has no replicas assigned yet, and queues the I/O requests of a guest that is being migrated
+    /// here.
     Waiting,
 }
 
-/// What a head knows of its replicas.
+/// A head's view of its replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadSync {
-    /// The revision that it acts on.
+    /// The revision that the head acts on.
     pub revision: u64,
     /// Whether a guest can use the volume.
     pub is_ready: bool,
-    /// As the guest is told when it connects.
+    /// Volume size that is reported to the guest when it connects.
     pub size_mib: u64,
-    /// Replicas in sync that it cannot write to: it waits for them, or for the city's word to go on without.
+    /// In-sync replicas that the head cannot write to. It waits for them, or for the city's permission to
+    /// continue without them.
     pub lost: BTreeSet<NodeId>,
-    /// Stale replicas that have everything now.
+    /// Stale replicas that have now resynced.
     pub level: BTreeSet<NodeId>,
-    /// Every replica in sync has stored this mark. Heads of release 0.2 send neither this field nor the next.
+    /// The flush mark that every in-sync replica has stored. Heads of release 0.2 send neither this field nor
+    /// `refused`.
     #[serde(default)]
     pub mark: Mark,
-    /// Replicas in sync that it waits in spite of, because they may lack acknowledged writes.
+    /// In-sync replicas that the head refuses to use, because they may lack acknowledged writes. The head
+    /// waits although these replicas are available.
     #[serde(default)]
     pub refused: BTreeSet<NodeId>,
 }
@@ -141,11 +147,11 @@ pub struct HeadSync {
 pub struct MemberFact {
     pub database: ResourceId,
     pub epoch: Epoch,
-    /// Of the order that it acts on.
+    /// Generation of the desired state that the member acts on.
     pub generation: u64,
     pub revision: u64,
     pub run: MemberRun,
-    /// Stored with its data, and incremented as its log grows.
+    /// A sequence number that is stored with the member's data, and incremented as its log grows.
     #[serde(default, with = "crate::Since::<3>")]
     pub sequence: u64,
     #[serde(default, with = "crate::Since::<3>")]
@@ -154,45 +160,47 @@ pub struct MemberFact {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRun {
-    /// It is on its way to its role.
+    /// The member is transitioning to its role.
     Starting,
-    /// It takes writes.
+    /// The member accepts writes.
     Serving {
-        /// Of what is asked for: what it has carried out.
+        /// Generation of the spec that the member has applied.
         settled: u64,
-        /// What stands in the way of something, for people.
+        /// Human-readable description of an obstacle, if any.
         warning: Option<String>,
-        /// Replicas that have everything and are not confirmed yet.
+        /// Replicas that have caught up and are not confirmed yet.
         level: BTreeSet<NodeId>,
-        /// Confirmed ones that are away: all that was acknowledged is on another one, and they are not asked any more.
+        /// Confirmed replicas that are unreachable. Commits no longer wait for them, because another replica
+        /// has every acknowledged transaction.
         lost: BTreeSet<NodeId>,
         backup: Backup,
     },
-    /// It follows the primary, and is so far.
+    /// The member replicates the primary and has reached this position.
     Following(Position),
-    /// It follows nobody and takes no writes.
+    /// The member neither replicates nor accepts writes.
     Halted(Position),
-    /// It does not do what it should, and why.
+    /// The member is failing, for the given reason.
     Failing(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmFact {
     pub vm: VmId,
-    /// Read back from the instance's own metadata, not from memory.
+    /// The placement's epoch, read back from the VM's own metadata and not from the driver's memory.
     pub epoch: Epoch,
     pub generation: u64,
     pub reboots: u64,
     pub run: RunState,
-    /// When this start of the guest began; none when it is not running.
+    /// When the guest's current run began; `None` if it is not running.
     pub started_at: Option<Timestamp>,
-    /// It was switched off without having shut down: it is off, or this answers the reboot that did it.
+    /// The guest was powered off because it did not shut down. Set while it is off, and in the result of the
+    /// reboot op that forced it.
     pub was_forced: bool,
-    /// It is paused on purpose, as during its start, and not because of an error.
+    /// The VM is paused on purpose, as during its start, and not because of an error.
     pub is_held: bool,
-    /// The fingerprint of its CPU model. None: it was started by a release without live migration.
+    /// The fingerprint of the guest's CPU model; `None` if a release without live migration started it.
     pub cpu: Option<u64>,
-    /// Its guest was started on another node.
+    /// The guest was started on another node.
     pub is_migrated: bool,
 }
 
@@ -219,18 +227,18 @@ pub enum RunState {
     Running,
     /// Stopped by the hypervisor, for example on a disk error.
     Paused,
-    /// Not running because we stopped it, or never started it.
+    /// The VM is not running because we stopped it, or never started it.
     Stopped,
-    /// Ended from inside, in order.
+    /// The guest shut itself down gracefully.
     Shutdown,
-    /// Ended otherwise.
+    /// The VM exited for any other reason.
     Crashed,
 }
 
-/// What a node tells the state: changes only, in batches.
+/// A node's report to the state. Only changes are reported, in batches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// `epoch` is that of the instance; one that the state no longer grants is ignored.
+    /// A VM's status. Ignored if the state no longer grants `epoch`, the epoch of the reporting VM.
     Vm {
         vm: VmId,
         epoch: Epoch,
@@ -239,7 +247,7 @@ pub enum Report {
         message: Option<String>,
         failures: u32,
     },
-    /// Fulfils an eviction or a deletion.
+    /// The VM was removed from the node, which completes its eviction or deletion.
     VmGone {
         vm: VmId,
         epoch: Epoch,
@@ -259,15 +267,15 @@ pub enum Report {
         image: ImageId,
         message: String,
     },
-    /// The whole list; replaces the one before.
+    /// The complete list of orphans; replaces the previous one.
     Orphans {
         orphans: Vec<Orphan>,
     },
-    /// Somebody else had changed something of this node's networks; it is as ordered again.
+    /// Another program had changed this node's networks; they are in the desired state again.
     NetworkRepaired {
         what: String,
     },
-    /// What a head says of its volume's replicas; of no effect when its epoch or revision is not the present one.
+    /// A head's report about its volume's replicas. Ignored if its epoch or revision is not the current one.
     VolumeSync {
         volume: ResourceId,
         epoch: Epoch,
@@ -275,49 +283,50 @@ pub enum Report {
         lost: BTreeSet<NodeId>,
         level: BTreeSet<NodeId>,
     },
-    /// Fulfils the eviction of a replica or a head.
+    /// A replica or a head was removed from the node, which completes its eviction.
     UnitGone {
         unit: Unit,
         epoch: Epoch,
     },
-    /// A head ended otherwise than by our order.
+    /// A head exited without being ordered to.
     HeadLost {
         volume: ResourceId,
         epoch: Epoch,
     },
-    /// A head ended in order: replicas in sync are equal.
+    /// A head shut down cleanly: the in-sync replicas are identical.
     HeadClosed {
         volume: ResourceId,
         epoch: Epoch,
     },
-    /// What a member of a database says of itself and of those who follow it. Who has what is taken from it only at the
-    /// present revision.
+    /// A database member's report about itself and its followers. Its replication status is used only at the
+    /// current revision.
     Member(MemberFact),
-    /// The engines that the node has, with their versions; replaces the list before.
+    /// The node's engines with their versions; replaces the previous list.
     Engines(BTreeMap<Engine, String>),
-    /// How the disks are that were added to the node; replaces the list before.
+    /// The status of the node's added disks; replaces the previous list.
     Disks(BTreeMap<DiskId, DiskSeen>),
-    /// As `VmGone`, of a guest that did not shut down in time and was switched off.
+    /// Like `VmGone`, for a guest that did not shut down in time and was powered off.
     VmForcedOff {
         vm: VmId,
         epoch: Epoch,
     },
     /// The addresses of the node's network interfaces; replaces the list before.
     Interfaces(BTreeSet<InterfaceAddress>),
-    /// What the replicas have proved to the head of this epoch.
+    /// The flush mark that the replicas have proved to the head of this epoch, and the replicas that the head
+    /// refuses to use.
     VolumeProof {
         volume: ResourceId,
         epoch: Epoch,
         mark: Mark,
         refused: BTreeSet<NodeId>,
     },
-    /// What a node found when it checked its replica; of no effect when the revision is not the present one.
+    /// The result of a node's check of its replica. Ignored if the revision is not the current one.
     ReplicaChecked {
         volume: ResourceId,
         revision: u64,
         defect: Option<Defect>,
     },
-    /// Of no effect when the instance is not placed on this node.
+    /// The state of an application's instance. Ignored if the instance is not placed on the reporting node.
     Instance(InstanceFact),
     /// A build has succeeded, and this node holds its result.
     Built {
@@ -337,9 +346,9 @@ pub enum Report {
         kind: StoreKind,
         store: FirmwareStore,
     },
-    /// Replaces what the node reported before.
+    /// The node's tunnel status; replaces its previous report.
     Tunnels(crate::network::tunnel::NodeTunnels),
-    /// Of no effect when the epoch is not that of the VM's migration.
+    /// Progress of a live migration. Ignored if the epoch is not that of the VM's current migration.
     Migration {
         vm: VmId,
         epoch: Epoch,
@@ -358,9 +367,9 @@ pub enum Report {
         epoch: Epoch,
         cpu: Option<GuestCpu>,
     },
-    /// Replaces what the node reported before.
+    /// The state of the node's uplinks; replaces its previous report.
     Uplinks(crate::network::uplink::Uplinks),
-    /// The node has built a root, or checked it for updates.
+    /// The node has built a runtime's root file system, or checked it for updates.
     Root {
         root: crate::root::RootSpec,
         outcome: crate::root::RootOutcome,
@@ -372,7 +381,7 @@ pub enum Report {
     },
 }
 
-/// The most reports in one command: a batch stays well under a mesh frame.
+/// Maximum number of reports in one command, so that a batch stays well below the size limit of a mesh frame.
 pub const REPORTS_MAX: usize = 512;
 
 /// A batch of reports from one node.

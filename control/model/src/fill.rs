@@ -10,25 +10,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Digest, Epoch, NodeId, OperationId};
 
-/// While a volume has one, nothing else uses the volume, and its VM is not placed.
+/// A restore that is being written into a volume. Meanwhile nothing else uses the volume, and its VM is not
+/// placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fill {
     pub operation: OperationId,
-    /// The operation has created the volume, so no service is missing meanwhile.
+    /// The restore operation created the volume itself, so no existing service is down while it is written.
     pub is_new: bool,
-    /// The node of the head. None until the current attempt has begun.
+    /// The node that runs the volume's head for the restore. `None` until the current attempt has started.
     pub node: Option<NodeId>,
-    /// Identifies the bytes that are written. None until the first attempt has begun.
+    /// Digest that identifies the backup data being written. `None` until the first attempt has started.
     pub source: Option<Digest>,
     /// The source's bytes below this offset are durable.
     pub cursor: u64,
 }
 
-/// `head` is the epoch of the head through which the runner has written and flushed.
+/// A step in writing a backup into a volume. `head` is the epoch of the volume head through which the
+/// operation's runner has written and flushed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FillStep {
-    /// Grants the runner a new head. The cursor stays if the source is the same and a current replica is reachable; otherwise
-    /// the volume starts empty. `data_bytes` is the space that the data takes in one replica.
+    /// Starts an attempt, and grants the runner a new head. It resumes at the cursor if the source is the
+    /// same and a current replica is reachable; otherwise the volume starts empty. `data_bytes` is the space
+    /// that the data takes in one replica.
     Begin {
         source: Digest,
         data_bytes: u64,

@@ -17,19 +17,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{NodeId, Timestamp, op::Acks};
 
-/// A replica whose connection broke is back by then, unless its server is gone.
+/// How long a disconnected replica still counts as present. It reconnects within this time unless its server
+/// is gone.
 pub const AWAY_AFTER_MS: u64 = 3_000;
-/// Before a primary goes on alone, if its owner wants that.
+/// How long a primary waits before it continues without replicas, if its owner allows that.
 pub const ALONE_AFTER_MS: u64 = 10_000;
-/// All processes of an engine have heard by then whose word is asked for.
+/// Time for all processes of an engine to pick up a change of the synchronous replicas.
 pub const SETTLED_AFTER_MS: u64 = 1_000;
 
-/// Whose word a transaction needs.
+/// The members whose acknowledgement a commit needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
     /// The primary suffices.
     Nobody,
-    /// One of these; of none, it waits.
+    /// Any one of these members suffices. If the set is empty, commits wait.
     AnyOf(BTreeSet<NodeId>),
 }
 
@@ -46,17 +47,17 @@ pub struct ReplicationSpec<'a> {
 /// The former name of [`ReplicationSpec`].
 pub type Wanted<'a> = ReplicationSpec<'a>;
 
-/// What the engine says.
+/// Replication status as reported by the engine.
 #[derive(Debug, Clone, Default)]
 pub struct Look {
     pub now: Timestamp,
-    /// How far the primary is.
+    /// The primary's log position.
     pub position: u64,
-    /// Who follows it, and how far each is.
+    /// Connected followers and their positions.
     pub followers: BTreeMap<NodeId, u64>,
 }
 
-/// What the city is told.
+/// Replication status to report to the city.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct News {
     pub level: BTreeSet<NodeId>,
@@ -65,14 +66,16 @@ pub struct News {
 
 #[derive(Debug, Clone, Default)]
 pub struct Followers {
-    /// Since when who is asked.
+    /// The acknowledgements that are currently required, and since when.
     asked: Option<(Asked, Timestamp)>,
-    /// How far the primary was when those who are asked now had been so for a while.
+    /// The primary's log position once the current synchronous replicas had been in effect for
+    /// `SETTLED_AFTER_MS`.
     settled_at: Option<u64>,
-    /// Said at a revision that the city has not answered yet.
+    /// A report that the city has not answered with a new revision yet. The synchronous replicas must not
+    /// change until it does.
     bound: Option<Bound>,
     seen_last: BTreeMap<NodeId, Timestamp>,
-    /// How far the primary was at the look before.
+    /// The primary's position at the previous poll.
     before: Option<u64>,
 }
 
@@ -83,26 +86,30 @@ struct Bound {
 }
 
 impl Followers {
-    /// Of an engine that was looked after by another process, which said something that binds at `said_at` last.
+    /// Takes over a running engine from another process, whose last unanswered report was for revision
+    /// `said_at`.
     pub fn adopt(asked: Asked, said_at: u64, now: Timestamp) -> Self {
         let bound = Bound { asked: asked.clone(), revision: said_at };
         Self { asked: Some((asked, now)), bound: Some(bound), ..Self::default() }
     }
 
-    /// The revision at which something was said that binds still. To be kept before it is told to the city.
+    /// The revision of a report that the city has not answered yet. The caller must store it before sending
+    /// the report.
     pub fn said_at(&self) -> Option<u64> {
         self.bound.as_ref().map(|bound| bound.revision)
     }
 
-    /// The engine restarted, and asks whomever it was told last.
+    /// Call this after the engine has restarted. The engine then still waits for the synchronous replicas
+    /// that it was last configured with.
     pub fn begin_anew(&mut self) {
         (self.asked, self.settled_at, self.before) = (None, None, None);
     }
 
-    /// Whose word is to be asked for from now on, if that is news.
+    /// Returns the synchronous replicas to use from now on, if they have changed.
     pub fn ask(&mut self, wanted: &ReplicationSpec<'_>, look: &Look) -> Option<Asked> {
         self.seen_last.extend(look.followers.keys().map(|node| (*node, look.now)));
-        // After a restart a node may see older orders again, for a moment.
+        // Only a newer revision releases the pending report: after a restart, a node may briefly see an older
+        // desired state again.
         self.bound = self.bound.take().filter(|bound| wanted.revision <= bound.revision);
         let next = match &self.bound {
             Some(bound) => bound.asked.clone(),
@@ -124,8 +131,8 @@ impl Followers {
                 };
                 let level: BTreeSet<NodeId> = members.iter().filter(has_all).copied().collect();
                 match (&self.asked, level.is_empty()) {
-                    // One that is asked already and is slow for a moment goes on being asked. A primary that had nobody to ask,
-                    // and may be alone now, waits no longer.
+                    // A synchronous replica that is briefly slow stays synchronous. A primary that had no
+                    // replica to wait for, and may now run alone, stops waiting.
                     (Some((Asked::AnyOf(asked), _)), _)
                         if !asked.is_empty()
                             && asked.is_subset(members)
@@ -141,7 +148,7 @@ impl Followers {
     }
 
     fn away_less_than(&self, ms: u64, members: &BTreeSet<NodeId>, look: &Look) -> BTreeSet<NodeId> {
-        // Who was never seen since the engine began has been away since then.
+        // A follower that was never seen since the engine started counts as absent since that start.
         let since = self.asked.as_ref().map_or(look.now, |(_, since)| *since);
         let away_ms = |node: &NodeId| look.now.since_ms(self.seen_last.get(node).copied().unwrap_or(since));
         members.iter().filter(|node| away_ms(node) < ms).copied().collect()
@@ -158,7 +165,7 @@ impl Followers {
         self.record_applied(asked, now);
     }
 
-    /// What the city is to know now.
+    /// The status to report to the city now.
     pub fn news(&mut self, wanted: &ReplicationSpec<'_>, look: &Look) -> News {
         let before = self.before.replace(look.position);
         let Some((asked, since)) = self.asked.clone() else { return News::default() };

@@ -15,14 +15,14 @@ use crate::{Epoch, ImageId, image::Firmware, keys::Wrapped};
 /// user data fit in one frame of a snapshot.
 pub const STORE_BYTES_MAX: usize = 320 << 10;
 
-/// The default is what a cloud image expects.
+/// A VM's virtual hardware. The default is what a cloud image expects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hardware {
-    /// None: the firmware of the VM's image.
+    /// `None` uses the firmware of the VM's image.
     pub firmware: Option<Firmware>,
     pub disk_bus: DiskBus,
     pub nic_model: NicModel,
-    /// With Microsoft's and Debian's keys. Only if `firmware` is UEFI.
+    /// Secure Boot with Microsoft's and Debian's keys. Only valid if `firmware` is UEFI.
     pub has_secure_boot: bool,
     pub has_tpm: bool,
     pub clock: Clock,
@@ -35,7 +35,7 @@ pub struct Hardware {
 pub enum DiskBus {
     #[default]
     Virtio,
-    /// Its disks cannot be attached or detached while the guest runs.
+    /// SATA disks cannot be attached or detached while the guest runs.
     Sata,
 }
 
@@ -87,7 +87,7 @@ pub enum BootDevice {
     Cdrom,
 }
 
-/// Changes what is given, and leaves the rest.
+/// A partial update: fields that are not given stay unchanged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardwareChange {
     pub firmware: Option<Firmware>,
@@ -101,7 +101,7 @@ pub struct HardwareChange {
 }
 
 impl Hardware {
-    /// Secure Boot selects UEFI, unless the change names a firmware.
+    /// Applies `change`. Enabling Secure Boot also selects UEFI, unless the change names a firmware.
     #[must_use]
     pub fn with(self, change: HardwareChange) -> Self {
         let implied = (change.has_secure_boot == Some(true)).then_some(Firmware::Uefi);
@@ -129,13 +129,13 @@ pub enum StoreKind {
 pub struct FirmwareStore {
     /// Changes when the store is reset: a node then discards its file.
     pub serial: u64,
-    /// The placement that reported `contents`.
+    /// The epoch of the VM placement that reported `contents`.
     pub epoch: Epoch,
     /// The TPM encrypts its state, with a key that is derived from the project's key. Fixed until the store is reset.
     pub is_encrypted: bool,
-    /// Empty: nothing was reported yet.
+    /// Empty if nothing has been reported yet.
     pub contents: StoreContents,
-    /// UEFI variables that trust Microsoft's CAs of 2011, but not their successors of 2023.
+    /// The UEFI variables trust Microsoft's CAs of 2011, but not their successors of 2023.
     #[serde(default, with = "crate::Since::<4>")]
     pub lacks_2023_cas: bool,
     /// The passphrase of a TPM that was restored from a backup, wrapped with the VM's key. It replaces the derived one.

@@ -24,31 +24,32 @@ pub enum Health {
     Unavailable,
 }
 
-/// From this many voters on the city survives the loss of any one.
+/// Minimum number of voters with which the city survives the loss of any one.
 pub const VOTERS_MIN: usize = 3;
 
-/// What the sentence is made of.
+/// The inputs of the health summary.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Facts {
     pub services: [ServiceFacts; 4],
     pub nodes: Vec<NodeFacts>,
-    /// Whether the answering node knows of one, and that a majority follows it.
+    /// Whether the responding node knows of a leader that a majority follows.
     pub has_leader: bool,
-    /// Pending with nowhere to go, or on their way to another node.
+    /// VMs that are pending with no feasible node, or are moving to another node.
     pub vms_waiting: usize,
-    /// Ended by themselves and not running again.
+    /// VMs that exited on their own and are not running again.
     pub vms_crashed: usize,
-    /// What else does not work, in a few words each: `the disk of n2 is full`.
+    /// Other failures, in a few words each: `the disk of n2 is full`.
     pub failures: Vec<String>,
-    /// Warnings of any kind, those about the above included.
+    /// Number of warnings of any kind, including those about the fields above.
     pub warnings: usize,
     /// The loss of a node would leave VMs for which the others have no room.
     pub lacks_spare_room: bool,
     /// Some volume or database has several replicas, and all of them are on one SAN.
     pub depends_on_san: bool,
-    /// The fewest usable replicas that any replicated volume or database has. None: the city has no such data.
+    /// The fewest usable replicas that any replicated volume or database has; `None` if the city has no such
+    /// data.
     pub fewest_replicas: Option<usize>,
-    /// Whether the asker may know which nodes there are.
+    /// Whether the caller may know which nodes exist.
     pub names_shown: bool,
 }
 
@@ -56,9 +57,9 @@ pub struct Facts {
 pub struct NodeFacts {
     pub name: String,
     pub voter: bool,
-    /// How long it has been down; `None`: the city takes it for up.
+    /// How long the node has been down; `None` if the city considers it up.
     pub down_ms: Option<u64>,
-    /// Whether it answers the node that is asked.
+    /// Whether this node responds to the node that serves the request.
     pub answers: bool,
 }
 
@@ -96,7 +97,8 @@ impl Facts {
     }
 
     pub fn health(&self) -> Health {
-        // Whether a silent majority matters is known to who asked it: the city may have agreed a moment ago.
+        // Check `has_leader` as well as the count: the state may still show a quorum that was lost a moment
+        // ago, which only the caller that contacted the voters knows.
         let voters_counted = self.nodes.iter().filter(|node| node.voter && node.down_ms.is_none()).count();
         if !self.has_leader || voters_counted < self.quorum() {
             Health::Unavailable
@@ -112,10 +114,10 @@ impl Facts {
     }
 }
 
-/// The sentence.
+/// Summarises the city's health in one sentence.
 pub fn sentence(facts: &Facts) -> String {
     let (problems, working) = (services::problems(&facts.services), services::summary(&facts.services));
-    // Short of a degraded city, the only problems are services that an older release cannot probe.
+    // Unless the city is degraded, `problems` lists only services that an older release cannot probe.
     let services =
         if problems.is_empty() { working.clone() } else { format!("{}. {working}", problems.join(", ")) };
     match facts.health() {
@@ -125,7 +127,7 @@ pub fn sentence(facts: &Facts) -> String {
                 (if problems.is_empty() { "Works" } else { "Upgrading" }, count(facts.warnings, "warning"));
             format!("{verb}, with {warnings}. {services}{}. {}.", survival(facts), members(facts))
         }
-        // Enough servers: they become voters by themselves within seconds.
+        // There are enough servers, and they become voters automatically within seconds.
         Health::NotHighlyAvailable if facts.nodes.len() >= VOTERS_MIN => format!(
             "{services}Running, not highly available yet ({} of {VOTERS_MIN} voters): the other nodes are catching up.",
             facts.voters()
@@ -156,7 +158,7 @@ fn survival(facts: &Facts) -> String {
     }
 }
 
-/// At most this many nodes are named; the table below has them all.
+/// Maximum number of nodes that the summary names. The table printed below it lists all nodes.
 const NAMED_MAX: usize = 3;
 
 fn troubles(facts: &Facts) -> String {
@@ -194,7 +196,7 @@ fn unavailable(facts: &Facts, problems: &[String], working: &str) -> String {
     format!("Unavailable: {}. {working}Changes and failovers wait.", [problems, &[cause]].concat().join(", "))
 }
 
-/// `0.4 s`, `12 s`, `3 min`, `5 h`, `2 d`.
+/// Formats a duration: `0.4 s`, `12 s`, `3 min`, `5 h`, `2 d`.
 pub fn duration_ms(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
@@ -206,7 +208,7 @@ pub fn duration_ms(ms: u64) -> String {
     }
 }
 
-/// How many, with the right form of the noun: `1 VM`, `2 VMs`.
+/// Formats a count with the right form of the noun: `1 VM`, `2 VMs`.
 pub fn count(number: usize, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }

@@ -18,14 +18,15 @@ pub enum Holding {
     Image(ImageId),
     /// Backups of a database.
     Backup(ResourceId),
-    /// The city's own log and state: names, settings and what users give their machines at the first start.
+    /// The city's Raft log and state, which contain names, settings and the data that users give their VMs
+    /// for the first boot.
     Log,
     /// Backups of a volume.
     VolumeBackup(ResourceId),
 }
 
 impl Holding {
-    /// The field's word for it.
+    /// The standard name of the holding's kind.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Unit(Unit::Vm(_)) => "vm",
@@ -57,24 +58,24 @@ impl fmt::Display for Holding {
     }
 }
 
-/// What is known of a holding beside its node.
+/// Details of a holding other than its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
     pub since: Timestamp,
-    /// Whose it is; none: the city's.
+    /// The owning project; `None` for the city.
     pub project: Option<ProjectId>,
     pub name: Name,
 }
 
-/// What a node held once.
+/// Data that a node held in the past.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastHolding {
     pub holding: Holding,
     pub held: Held,
     pub node: NodeId,
-    /// The node may be gone, too.
+    /// The node's name, stored because the node may be gone too.
     pub node_name: Name,
-    /// As it was until the end.
+    /// The node's location when the holding ended.
     pub location: Location,
     pub until: Timestamp,
 }

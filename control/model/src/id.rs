@@ -51,7 +51,8 @@ macro_rules! uuid_ids {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
         pub struct $name(pub Uuid);
 
-        // The order of the bytes, but compared as numbers: the state's tables compare little else.
+        // Orders like the bytes, but compares them as numbers for speed: the state's tables compare little
+        // else.
         impl Ord for $name {
             #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
@@ -92,7 +93,8 @@ macro_rules! uuid_ids {
 }
 
 uuid_ids! {
-    /// One request of one client. A retry carries the same id and is answered by the first's answer.
+    /// Identifies one request of one client. A retry carries the same id, and gets the response of the first
+    /// attempt.
     RequestId: "request";
     CityId: "city";
     DepartmentId: "department";
@@ -106,9 +108,9 @@ uuid_ids! {
     FlavorId: "flavor";
     ImageId: "image";
     VmId: "vm";
-    /// Anything of [`crate::resource`], whatever its kind.
+    /// The id of a [`crate::resource`] of any kind.
     ResourceId: "resource";
-    /// A disk that holds copies of volumes: the id of the file system on it.
+    /// A disk that holds volume replicas: the id of the file system on it.
     DiskId: "disk";
     OperationId: "operation";
 }

@@ -18,14 +18,14 @@ use crate::{
     Digest, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, vm_snapshot::SnapshotPart,
 };
 
-/// Bytes of every chunk but the last.
+/// Size of every chunk except the last.
 pub const CHUNK_BYTES: u64 = 4 << 20;
-/// The largest image file: its manifest is still one mesh message.
+/// Maximum size of an image file, chosen so that its manifest fits in one mesh message.
 pub const IMAGE_BYTES_MAX: u64 = 1 << 40;
-/// On how many nodes an image is kept beside those that use it.
+/// Number of nodes that store an image in addition to those that use it.
 pub const IMAGE_REPLICAS: usize = 3;
 
-/// Detected from the bytes, never from the name.
+/// An image's format, detected from its data and never from its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ImageFormat {
     Raw,
@@ -34,13 +34,13 @@ pub enum ImageFormat {
     Iso,
 }
 
-/// What an image is, as found by the node that took it in.
+/// Properties of an image's data, determined by the node that received it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageContent {
     pub format: ImageFormat,
-    /// Bytes of the file.
+    /// Size of the image file.
     pub size_bytes: u64,
-    /// Bytes of the disk that a guest sees.
+    /// Size of the disk that a guest sees.
     pub virtual_size_bytes: u64,
     /// Digest of the file.
     pub digest: Digest,
@@ -49,7 +49,7 @@ pub struct ImageContent {
 }
 
 impl ImageContent {
-    /// Of an image whose data has not arrived.
+    /// Placeholder for an image whose data has not arrived.
     pub const NONE: Self = Self {
         format: ImageFormat::Raw,
         size_bytes: 0,
@@ -65,13 +65,13 @@ impl ImageContent {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Visibility {
-    /// Seen by its project.
+    /// Visible only to the owning project.
     Private,
-    /// Seen by every project of the city.
+    /// Visible to every project of the city.
     Public,
 }
 
-/// What starts a machine from its disk.
+/// The firmware that boots a machine from its disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Firmware {
     #[default]
@@ -83,21 +83,22 @@ pub enum Firmware {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub city: Name,
-    /// Its name there, then.
+    /// The image's name in the source city at the time of the copy.
     pub image: Name,
-    /// Its class there, unless that is public. The copy is never less sensitive.
+    /// The image's data class in the source city, unless it is public. The copy never gets a less sensitive
+    /// class.
     #[serde(default, with = "Since::<3>")]
     pub class: Option<crate::residency::DataClass>,
 }
 
-/// One node's copy.
+/// Status of one node's replica of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaStatus {
-    /// The node is to fetch it.
+    /// The node has to fetch the image.
     Assigned,
-    /// The node has it whole and checked.
+    /// The node has the complete, verified image.
     Held,
-    /// The node could not; the scheduler picks another or tries again.
+    /// The node failed to fetch the image; the scheduler picks another node or retries.
     Failed { message: String, at: Timestamp },
 }
 
@@ -112,14 +113,16 @@ pub struct Image {
     pub created_at: Timestamp,
     #[serde(default, with = "Since::<3>")]
     pub snapshot: Option<SnapshotPart>,
-    /// It was deleted while the [trash](crate::trash) needed it. It has no name or quota, and goes with its last user.
+    /// The image was deleted while the [trash](crate::trash) needed it. It has no name or quota, and is
+    /// removed with its last user.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_deleted: bool,
-    /// It is no disk, but an application's package, a build's result or a runtime's root file system. It is stored and
-    /// replicated as a deleted image is, without name or quota, and the scheduler deletes it when nothing uses it.
+    /// The image is not a disk, but an application's package, a build's result or a runtime's root file
+    /// system. Like a deleted image, it is stored and replicated without name or quota, and the scheduler
+    /// deletes it when nothing uses it.
     #[serde(default, with = "Since::<3>")]
     pub is_archive: bool,
-    /// It is registered, and its data has not arrived.
+    /// Set if the image is registered and its data has not arrived.
     #[serde(default, with = "Since::<3>")]
     pub pending: Option<Pending>,
     #[serde(default, with = "Since::<3>")]
@@ -128,7 +131,7 @@ pub struct Image {
     pub checksums: Option<Checksums>,
     #[serde(default, with = "Since::<3>")]
     pub settings: ImageSettings,
-    /// The user who stored an archive. No other user's operation deletes it.
+    /// The user who uploaded an archive. Operations of other users never delete it.
     #[serde(default, with = "Since::<4>")]
     pub uploaded_by: Option<crate::UserId>,
 }
@@ -136,7 +139,7 @@ pub struct Image {
 /// Why an image has no data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pending {
-    /// It waits for an upload.
+    /// The image waits for an upload.
     Queued,
     /// A node receives an upload, or copies a disk.
     Saving { node: NodeId, since: Timestamp },
@@ -152,7 +155,7 @@ pub struct ImageSource {
     pub volume: ResourceId,
     /// The volume's size. The image may be smaller; the rest was zeros.
     pub size_mib: u64,
-    /// The image exists only to fill this other volume. None: it is a snapshot.
+    /// Set if this image exists only to clone its source into that volume; `None` if the image is a snapshot.
     pub clone: Option<ResourceId>,
 }
 
@@ -165,19 +168,20 @@ pub struct Checksums {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageSettings {
-    /// It cannot be deleted.
+    /// A protected image cannot be deleted.
     pub is_protected: bool,
-    /// No new VM or volume is created from it. Existing ones are not affected.
+    /// No new VM or volume can be created from the image. Existing ones are not affected.
     pub is_deactivated: bool,
-    /// The smallest disk that is created from it.
+    /// Minimum size of a disk that is created from the image.
     pub min_disk_mib: u64,
-    /// The least memory of a VM that is created from it.
+    /// Minimum memory of a VM that is created from the image.
     pub min_memory_mib: u64,
-    /// Other projects that may use it.
+    /// Other projects that may use the image.
     pub members: BTreeMap<ProjectId, Membership>,
 }
 
-/// A project's answer to an image that is shared with it. The answer decides only whether the project's lists contain the image.
+/// Whether a project has accepted an image that is shared with it. This decides only whether the image
+/// appears in the project's lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Membership {
     Pending,
@@ -190,33 +194,33 @@ impl Image {
         self.pending == Some(Pending::InReplicas)
     }
 
-    /// Whether it is a [root](crate::root) that the city has built.
+    /// Whether the image is a runtime's [root](crate::root) file system that the city has built.
     pub fn is_built_root(&self) -> bool {
         self.is_archive && self.project == crate::root::OWNER
     }
 
-    /// None: the city.
+    /// The owning project; `None` for the city.
     pub fn owner(&self) -> Option<ProjectId> {
         (!self.is_built_root()).then_some(self.project)
     }
 
-    /// Whether it belongs to the project, is public, or is shared with the project.
+    /// Whether the image belongs to the project, is public, or is shared with the project.
     pub fn is_open_to(&self, project: ProjectId) -> bool {
         let is_member = self.settings.members.contains_key(&project);
         !self.is_deleted && (self.project == project || self.visibility == Visibility::Public || is_member)
     }
 
-    /// The smallest disk that it can be the start of.
+    /// The smallest disk that can be created from the image.
     pub fn disk_mib_min(&self) -> u64 {
         self.content.virtual_size_bytes.div_ceil(1 << 20).max(self.settings.min_disk_mib)
     }
 
-    /// Whether it has had data, and no node has it.
+    /// Whether the image once had data that no node has any more.
     pub fn is_lost(&self) -> bool {
         self.pending.is_none() && self.holders().next().is_none()
     }
 
-    /// Nodes that have it whole.
+    /// The nodes that have the complete image.
     pub fn holders(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().filter(|(_, status)| **status == ReplicaStatus::Held).map(|(node, _)| *node)
     }

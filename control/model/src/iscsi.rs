@@ -17,22 +17,22 @@ use serde::{Deserialize, Serialize};
 use crate::{ResourceId, network::IpRange};
 
 pub const ISCSI_PORT: u16 = 3260;
-/// LUN 0 of an export is tgtd's controller.
+/// The LUN of an exported volume. It is not 0, because tgtd uses LUN 0 for its controller.
 pub const EXPORTED_LUN: u16 = 1;
-/// The password is derived from the project's key, and is stored nowhere.
+/// The CHAP user name. The password is derived from the project's key, and is stored nowhere.
 pub const CHAP_USER: &str = "scp";
 
-/// A volume as an iSCSI target. No VM can have the volume meanwhile.
+/// Exports a volume as an iSCSI target. The volume cannot be attached to a VM meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IscsiExport {
     pub volume: ResourceId,
     /// The initiators' addresses.
     pub allow: BTreeSet<IpRange>,
-    /// None in a request: any external network with a free address.
+    /// In a request, `None` selects any external network with a free address.
     pub external: Option<ResourceId>,
-    /// The portal, a floating IP. None in a request: a free one.
+    /// The portal, a floating IP. In a request, `None` selects a free address.
     pub address: Option<Ipv4Addr>,
-    /// The network into which the portal leads. None in a request: the project's own.
+    /// The network into which the portal leads. In a request, `None` means the project's own network.
     pub network: Option<ResourceId>,
     /// The portal's address in that network. Decided in `apply`.
     pub inner_address: Option<Ipv4Addr>,
@@ -44,18 +44,19 @@ impl IscsiExport {
         Self { volume, allow, external: None, address: None, network: None, inner_address: None }
     }
 
-    /// Its external network and its address there.
+    /// The export's external network and its address there.
     pub fn portal(&self) -> Option<(ResourceId, Ipv4Addr)> {
         self.external.zip(self.address)
     }
 
-    /// Its project's network and its address there.
+    /// The project's network and the export's address there.
     pub fn inner(&self) -> Option<(ResourceId, IpAddr)> {
         self.network.zip(self.inner_address.map(IpAddr::V4))
     }
 }
 
-/// The target's name. It follows the volume, so that initiators recognise a volume that is exported again.
+/// The iSCSI target name. It is derived from the volume's id, so that initiators recognise a volume that is
+/// exported again.
 pub fn target_name(volume: ResourceId) -> String {
     format!("iqn.2026-01.internal.scp:{volume}")
 }
@@ -75,7 +76,7 @@ pub struct Lun {
 
 impl Lun {
     pub const SCHEME: &str = "iscsi://";
-    /// RFC 7143, section 4.2.7.1.
+    /// Maximum length of a target name (RFC 7143, section 4.2.7.1).
     const TARGET_BYTES_MAX: usize = 223;
 }
 
@@ -90,7 +91,7 @@ impl fmt::Display for Lun {
 impl FromStr for Lun {
     type Err = String;
 
-    /// No error repeats the text, which may contain a password.
+    /// Parses a LUN's URL. Errors never quote `text`, because it may contain a password.
     fn from_str(text: &str) -> Result<Self, String> {
         if text.contains('@') {
             return Err("must not contain a user or a password: CHAP credentials are given separately".into());
@@ -127,7 +128,7 @@ impl Chap {
     }
 }
 
-/// Without the password.
+/// Omits the password.
 impl fmt::Debug for Chap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Chap({:?})", self.user)

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Digest, NodeId, ProjectId, PublicKey, ResourceId};
 
-/// The most servers that hold a share. More add nothing to availability, and each is a disk that a thief could use.
+/// Maximum number of servers that hold a share of the city's secret. More would not improve availability, and
+/// each share is on a disk that a thief could use.
 pub const HOLDERS_MAX: usize = 15;
 
 /// Names the key of a volume, a database or a backup schedule. It contains no secret.
@@ -34,7 +35,7 @@ pub struct Wrapped(pub Vec<u8>);
 pub struct WrappedSecret([[u8; 30]; 2]);
 
 impl WrappedSecret {
-    /// None: it has another length.
+    /// Returns `None` if `wrapped` has the wrong length.
     pub fn new(wrapped: &Wrapped) -> Option<Self> {
         let (first, second) = wrapped.0.split_first_chunk()?;
         Some(Self([*first, second.try_into().ok()?]))
@@ -47,47 +48,49 @@ impl WrappedSecret {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectKey {
-    /// Of the dealing whose secret wraps it.
+    /// Generation of the dealing whose secret wraps this key.
     pub generation: u64,
     pub wrapped: Wrapped,
 }
 
-/// One city secret, and where its shares are.
+/// One split of the city's secret into shares, with the servers that hold them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dealing {
-    /// Counts from 1.
+    /// Number of this dealing, starting at 1.
     pub generation: u64,
-    /// A hash of the secret. It also identifies the dealing among competing ones of its generation.
+    /// A hash of the secret. It also distinguishes competing dealings that have the same generation.
     pub check: Digest,
-    /// So many shares give the secret.
+    /// Number of shares needed to reconstruct the secret.
     pub threshold: u8,
     /// The servers that have stored a share, each with a hash of it.
     pub holders: BTreeMap<NodeId, Digest>,
     /// The public key of the recovery code that opens `sealed`.
     pub recovery_key: PublicKey,
-    /// The secret.
+    /// The secret, encrypted for `recovery_key`.
     pub sealed: Wrapped,
-    /// Earlier secrets that project keys need, by generation, wrapped with this one.
+    /// Earlier secrets that still wrap some project keys, by generation. Each is wrapped with the current
+    /// secret.
     pub former: BTreeMap<u64, Wrapped>,
 }
 
 /// All keys of a city.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CityKeys {
-    /// What an administrator has set. It is in force once the dealing has it.
+    /// The recovery key that an administrator has set. It takes effect once the dealing has it.
     pub recovery_key: Option<PublicKey>,
     pub dealing: Option<Dealing>,
-    /// Of projects that have, or had, something encrypted.
+    /// Keys of the projects that have, or had, encrypted data.
     pub projects: BTreeMap<ProjectId, ProjectKey>,
 }
 
 impl CityKeys {
-    /// Whether anything can be encrypted. There is no dealing without a recovery code.
+    /// Whether encryption at rest is available. It requires a dealing, and therefore a recovery code.
     pub fn is_enabled(&self) -> bool {
         self.dealing.is_some()
     }
 
-    /// Why a dealing cannot follow the current one. No secret that a project key needs is ever dropped.
+    /// Why `next` cannot replace the current dealing, if it cannot. In particular, it must retain every
+    /// secret that a project key needs.
     pub fn obstacle_to(&self, next: &Dealing) -> Option<&'static str> {
         if next.generation != self.dealing.as_ref().map_or(1, |dealing| dealing.generation + 1) {
             return Some("the secret was dealt meanwhile");
@@ -100,8 +103,8 @@ impl CityKeys {
     }
 }
 
-/// How many shares give the secret in a city of so many servers: as many as are a Raft quorum there. A city that can agree can
-/// therefore unlock.
+/// The number of shares needed to reconstruct the secret: the size of a Raft quorum in a city with this many
+/// servers. A city that has a quorum can therefore unlock.
 pub fn threshold(servers: usize) -> u8 {
     match servers {
         0..=2 => 1,
@@ -110,7 +113,8 @@ pub fn threshold(servers: usize) -> u8 {
     }
 }
 
-/// How many servers have to be up for a dealing: its shares must survive the loss of one.
+/// How many servers must be up to deal a new secret, so that it can still be reconstructed after one of them
+/// is lost.
 pub fn servers_to_deal(servers: usize) -> usize {
     servers.min(usize::from(threshold(servers)) + 1)
 }

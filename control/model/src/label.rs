@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, NameError, control_character};
 
-/// The longest value, in bytes: a line of a table.
+/// Maximum length of a label's value, in bytes: one line of a table.
 pub const LABEL_VALUE_BYTES_MAX: usize = 128;
 
-/// What something is labelled with.
+/// An object's labels.
 pub type Labels = BTreeMap<Name, LabelValue>;
 
 /// Sets labels, or takes them away (`None`).
@@ -60,16 +60,16 @@ impl fmt::Display for LabelValue {
     }
 }
 
-/// Which labels something has to have: `team=water,env!=test,owner,!old`. All conditions have to hold.
+/// A label selector, such as `team=water,env!=test,owner,!old`. All conditions have to hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selector(Vec<Condition>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Condition {
     key: Name,
-    /// Any, where there is none.
+    /// The required value; `None` matches any.
     value: Option<LabelValue>,
-    /// Whether it is to have it, or not to have it.
+    /// True if the label must be present, false if it must be absent.
     wanted: bool,
 }
 
@@ -101,7 +101,7 @@ impl FromStr for Condition {
             return Ok(Self { key: Name::new(key.unwrap_or(text))?, value: None, wanted: key.is_none() });
         };
         let (key, wanted) = key.strip_suffix('!').map_or((key, true), |key| (key, false));
-        // `team==water`, as kubectl has it too.
+        // Also accept `team==water`, as kubectl does.
         let value = value.strip_prefix('=').unwrap_or(value);
         let value = LabelValue::try_from(value.trim().to_owned())?;
         Ok(Self { key: Name::new(key.trim())?, value: Some(value), wanted })

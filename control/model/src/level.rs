@@ -24,15 +24,15 @@ use crate::PROTOCOL;
 pub struct Level(pub u32);
 
 impl Level {
-    /// Every city begins here, whichever release founds it.
+    /// Every city starts at this level, whichever release founds it.
     pub const FIRST: Self = Self(1);
-    /// From here on there are [resources](crate::resource).
+    /// First level that has [resources](crate::resource).
     pub const RESOURCES: Self = Self(2);
-    /// From here on stored types have [added fields](crate::Since).
+    /// First level at which stored types have [added fields](crate::Since).
     pub const THIRD: Self = Self(3);
     /// The formats of release 0.4.
     pub const FOURTH: Self = Self(4);
-    /// The highest that this release can read.
+    /// The highest level that this release can read.
     pub const KNOWN: Self = Self(PROTOCOL);
 
     /// The version of a log entry that is written at this level.

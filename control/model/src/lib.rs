@@ -94,17 +94,18 @@ pub use text::control_character;
 pub use unit::Unit;
 pub use units::{Epoch, Resources, Timestamp};
 
-/// What `state::apply` answers for a command: its effect, or the replicated reason why not.
+/// The result of `state::apply` for a command: its effect, or the replicated reason for its rejection.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Answer {
-    /// Raft index at which the command was applied. A repeated request gets the first one's.
+    /// Raft index at which the command was applied. A repeated request gets the index of the first.
     pub index: u64,
     pub result: Result<(), Rejection>,
 }
 
-/// The protocol that nodes speak with each other: the highest [`Level`] of a city that this release can read. The first
-/// change of a release that the release before cannot read raises it; whatever is added until the next release belongs
-/// to the same one.
+/// The protocol version between nodes: the highest [`Level`] of a city that this release can read. A release
+/// raises it with its first change that the previous release cannot read; everything added until the next
+/// release belongs to the same version.
 pub const PROTOCOL: u32 = 4;
-/// An upgrade runs two neighbouring protocols at once, never three.
+/// Maximum difference between protocol versions. An upgrade runs two neighbouring protocols at once, never
+/// three.
 pub const PROTOCOL_DISTANCE_MAX: u32 = 1;

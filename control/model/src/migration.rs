@@ -25,11 +25,11 @@ pub const FAILURES_REMEMBERED_MS: u64 = 30 * 60_000;
 pub struct Migration {
     pub from: NodeId,
     pub to: NodeId,
-    /// The index at which it began.
+    /// The index at which the migration began.
     pub epoch: Epoch,
-    /// Of the VM when it began. Any change of the VM cancels it.
+    /// The VM's generation when the migration began. Any change of the VM cancels the migration.
     pub generation: u64,
-    /// Reserved on the destination until the hand-over.
+    /// Resources reserved on the destination until the hand-over.
     pub takes: Resources,
     pub phase: MigrationPhase,
     /// When the phase began.
@@ -40,7 +40,7 @@ pub struct Migration {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationPhase {
-    /// The destination creates files, taps and waiting heads.
+    /// The destination creates the VM's files, tap devices and volume heads.
     Preparing,
     /// The source sends the guest's memory.
     Copying,
@@ -51,7 +51,7 @@ pub enum MigrationPhase {
 }
 
 impl Migration {
-    /// Whether it is in progress, and the source still owns the VM.
+    /// Whether the migration is in progress and the source still owns the VM.
     pub fn is_before_handover(&self) -> bool {
         matches!(self.phase, MigrationPhase::Preparing | MigrationPhase::Copying)
     }
@@ -60,11 +60,12 @@ impl Migration {
         self.is_before_handover() || self.phase == MigrationPhase::Resuming
     }
 
-    /// When the leader cancels it. The source gives up much earlier if it can.
+    /// When the leader cancels the migration. The source gives up much earlier if it can.
     pub fn deadline(&self) -> Option<Timestamp> {
         match self.phase {
             MigrationPhase::Preparing => Some(self.since.plus_ms(PREPARE_MS)),
-            // Only for a hung source: the source itself ends a migration that stalls. Three passes at 100 Mbit/s.
+            // This deadline only catches a hung source, because the source itself ends a migration that
+            // stalls. It allows three passes over the memory at 100 Mbit/s.
             MigrationPhase::Copying => Some(self.since.plus_ms(600_000 + self.takes.memory_mib * 300)),
             MigrationPhase::Resuming | MigrationPhase::Done | MigrationPhase::Failed(_) => None,
         }
@@ -83,7 +84,7 @@ pub enum MigrationStep {
     Begin {
         to: NodeId,
     },
-    /// Refused after the hand-over.
+    /// Cancels the migration; refused after the hand-over.
     Cancel {
         epoch: Epoch,
         why: String,
@@ -105,7 +106,7 @@ pub enum MigrationReport {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationOp {
-    /// Have the arrival defined, and let the source send the guest.
+    /// Defines the arriving VM, and lets the source send the guest.
     Receive { order: EnsureVm, from: NodeId },
     /// Start sending the guest, once for each migration. The outcome is a later fact.
     Send(SendVm),
@@ -116,13 +117,13 @@ pub enum MigrationOp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendVm {
     pub vm: VmId,
-    /// Of the instance that is sent.
+    /// Epoch of the instance that is sent.
     pub instance: Epoch,
-    /// Of the migration.
+    /// Epoch of the migration.
     pub epoch: Epoch,
     pub memory_mib: u64,
     pub to: NodeId,
-    /// Of the destination's gateway.
+    /// Address of the destination's gateway.
     pub address: SocketAddr,
 }
 
@@ -144,12 +145,12 @@ pub struct MigrationFact {
     pub run: MigrationRun,
 }
 
-/// A later variant is newer news of the same migration.
+/// Progress of a migration. A later variant supersedes an earlier one of the same migration.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MigrationRun {
     Receiving,
     Sending,
-    /// The guest's process here has ended, and the destination has its last state.
+    /// The guest's process on the source has ended, and the destination has its final state.
     Sent,
     Failed(String),
     Aborted,

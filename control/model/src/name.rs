@@ -13,31 +13,31 @@ use serde::{Deserialize, Serialize, Serializer};
 /// The longest name, as a DNS label (RFC 1035).
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// A name: 1 to 63 ASCII letters, digits, `-`, `_` or `.`, beginning and ending with a letter or digit.
-/// Safe as a file name, a metric label and (but for `_` and `.`) a DNS label.
+/// A name: 1 to 63 ASCII letters, digits, `-`, `_` or `.`, beginning and ending with a letter or digit. Safe
+/// as a file name, a metric label and (except for `_` and `.`) a DNS label.
 ///
-/// Most names are short and stand in place: to compare them in the state's tables, which is much of what those
-/// do, is then not to look elsewhere. Longer ones are shared, since the tables copy their leaves, names and all,
-/// when one entry changes.
+/// Most names are short and stored inline, so comparing them follows no pointer; such comparisons are much of
+/// the work of the state's tables. Longer names are shared, since the tables copy their leaves, including
+/// names, when one entry changes.
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Name(Text);
 
-/// A text has one form only: short ones are never shared.
+/// Each text has only one representation: short ones are never shared.
 #[derive(Clone)]
 enum Text {
     Short {
         length: u8,
-        /// ASCII, then zeros.
+        /// ASCII text, padded with zeros.
         bytes: [u8; SHORT_BYTES_MAX],
     },
     Shared(Arc<str>),
 }
 
-/// What fits beside the length in the space of three words.
+/// Longest text that fits beside its length in three machine words.
 const SHORT_BYTES_MAX: usize = 22;
 
-/// Why a text is not a name.
+/// Why a string is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("a name is needed")]
@@ -88,14 +88,16 @@ impl Name {
 }
 
 impl Name {
-    /// What a guest of this name is called: the same where it is a host name (RFC 1123), or the nearest one.
+    /// The host name of a guest with this name: the name itself if it is a valid host name (RFC 1123),
+    /// otherwise the nearest valid one.
     pub fn hostname(&self) -> Self {
         let text = self.as_str();
         let is_label = |label: &str| {
             let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
             edge(label.chars().next()) && edge(label.chars().next_back()) && !label.contains('_')
         };
-        // `web.prod` has a domain; `ubuntu22.04` would leave `ubuntu22` to the next release, too.
+        // Keep `web.prod`, where `prod` is a domain. Do not read `ubuntu22.04` that way, or it would get the
+        // same host name, `ubuntu22`, as the next release.
         let has_domain =
             text.rsplit_once('.').is_none_or(|(_, last)| !last.bytes().all(|c| c.is_ascii_digit()));
         if has_domain && text.split('.').all(is_label) {
@@ -125,7 +127,7 @@ impl Ord for Name {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (&self.0, &other.0) {
-            // Zeros follow a short text and are in none, so what is shorter comes first.
+            // A short text is padded with zeros and contains none, so a prefix sorts first.
             (Text::Short { bytes, .. }, Text::Short { bytes: others, .. }) => {
                 words(bytes).cmp(&words(others))
             }
@@ -134,7 +136,7 @@ impl Ord for Name {
     }
 }
 
-/// The same order as that of the bytes, quicker to compare.
+/// Converts the bytes to integers that sort in the same order and compare faster.
 #[inline]
 fn words(bytes: &[u8; SHORT_BYTES_MAX]) -> (u128, u64) {
     let (mut high, mut low) = ([0; 16], [0; 8]);
@@ -220,7 +222,8 @@ impl Country {
         std::str::from_utf8(&self.0).expect("a country is two ASCII letters")
     }
 
-    /// What to write instead of a common code that ISO 3166-1 assigns to no country. Stored ones still have to parse.
+    /// If this is a common code that ISO 3166-1 assigns to no country, returns the code to use instead.
+    /// Parsing accepts such codes, because stored values may have them.
     pub fn misnomer(self) -> Option<&'static str> {
         match &self.0 {
             b"UK" => Some("the code of the United Kingdom is GB"),

@@ -30,9 +30,9 @@ pub enum Compute {
     Kvm,
     /// Emulation; works everywhere, slowly.
     Tcg,
-    /// VMs are not possible here, and why: somebody should look.
+    /// The node cannot run VMs, for a reason that needs attention.
     None { reason: String },
-    /// Nobody wants VMs here: the server's configuration says so.
+    /// The server's configuration disables VMs.
     Off,
 }
 
@@ -41,7 +41,7 @@ impl Compute {
         self.why_not().is_none()
     }
 
-    /// Why there are no VMs here; `None`: there are.
+    /// Why this node cannot run VMs; `None` if it can.
     pub fn why_not(&self) -> Option<&str> {
         match self {
             Self::Kvm | Self::Tcg => None,
@@ -51,12 +51,13 @@ impl Compute {
     }
 }
 
-/// The memory for the operating system and the platform. Page tables, checksum caches and backups grow with the server.
+/// Default memory reserved for the operating system and the platform. It grows with the server's memory, as
+/// page tables, checksum caches and backups do.
 pub fn default_reserved_memory_mib(memory_mib: u64) -> u64 {
     (memory_mib / 16).clamp(1 << 10, 32 << 10)
 }
 
-/// What a node says of itself.
+/// A node's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeProfile {
     pub name: Name,
@@ -70,9 +71,9 @@ pub struct NodeProfile {
     /// Release of the software, `MAJOR.MINOR.PATCH`.
     pub software: String,
     pub protocol: u32,
-    /// What the server physically has.
+    /// The server's physical resources.
     pub capacity: Resources,
-    /// Kept for the server itself and the platform.
+    /// Resources reserved for the server itself and the platform.
     pub reserved: Resources,
     pub compute: Compute,
 }
@@ -83,12 +84,13 @@ pub enum Liveness {
     Down { since: Timestamp, evidence: Evidence },
 }
 
-/// Silence shorter than this is no evidence: a node that is stalled for 2 s is not dead. The state
-/// refuses a `MarkNodeDown` that rests on less, whoever proposes it.
+/// Minimum time without heartbeats before a node can be marked down, because a node that stalls for 2 s is
+/// not dead. The state refuses any `MarkNodeDown` with a shorter silence.
 pub const SILENCE_MS_MIN: u64 = 2_000;
 
-/// How long VMs stay with a node that is down while its server still answers, in milliseconds: `scpd` is being
-/// updated, or has crashed, and the VMs run on without it. Long enough for an administrator to look after it.
+/// How long VMs stay with a node that is down while its server still responds, in milliseconds. In that case
+/// `scpd` is being updated or has crashed, and the VMs keep running without it. Long enough for an
+/// administrator to intervene.
 pub const GRACE_MS: u64 = 300_000;
 
 /// How long VMs wait for a node that is still missing when the city regains its quorum. A switch port can take 90 s
@@ -105,10 +107,10 @@ pub struct OutageHold {
 /// Why a node was declared dead.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// How long the leader has not heard of it, in milliseconds.
+    /// How long the leader has not heard from the node, in milliseconds.
     pub leader_silence_ms: u64,
-    /// The observers that were asked, and how long each has not heard of it; `None`: the observer
-    /// itself did not answer and does not count.
+    /// The observers that were queried, each with how long it has not heard from the node. `None` means that
+    /// the observer itself did not respond, and does not count.
     pub observers: Vec<(NodeId, Option<u64>)>,
 }
 
@@ -118,23 +120,23 @@ pub struct Node {
     pub public_key: PublicKey,
     pub profile: NodeProfile,
     pub liveness: Liveness,
-    /// New placements may go here.
+    /// The node accepts new placements.
     pub schedulable: bool,
-    /// What is here is to be moved away.
+    /// The node's workloads are to be moved away.
     pub draining: bool,
     pub joined_at: Timestamp,
-    /// Instances on the server that carry our mark but that the state does not know. Listed for a
-    /// person to decide; never deleted by the platform.
+    /// VMs on the server that are marked as the platform's but that the state does not know. They are listed
+    /// for an administrator, and never deleted automatically.
     pub orphans: Vec<Orphan>,
-    /// The addresses of its network interfaces, as it last reported them. Empty where VMs are switched off.
+    /// The addresses of the node's network interfaces, as last reported. Empty if VMs are switched off.
     #[serde(default, with = "Since::<3>")]
     pub interfaces: BTreeSet<InterfaceAddress>,
     #[serde(default, with = "Since::<3>")]
     pub app_support: crate::app::settings::AppSupport,
-    /// `None` until it has reported them, and where VMs are switched off.
+    /// `None` until the node has reported its tunnels, and if VMs are switched off.
     #[serde(default, with = "Since::<3>")]
     pub tunnels: Option<NodeTunnels>,
-    /// `None` until it has reported it, and where no VMs run.
+    /// `None` until the node has reported its processor, and if it runs no VMs.
     #[serde(default, with = "Since::<3>")]
     pub processor: Option<Box<crate::processor::Processor>>,
     /// The drain is for a restart: replicas and database members stay.
@@ -143,7 +145,7 @@ pub struct Node {
     /// Cleared when the node is marked up.
     #[serde(default, with = "Since::<4>")]
     pub outage_hold: Option<OutageHold>,
-    /// By external network, as it last reported them.
+    /// The node's uplinks by external network, as last reported.
     #[serde(default, with = "Since::<4>")]
     pub uplinks: Uplinks,
 }
@@ -182,10 +184,10 @@ impl Node {
     }
 }
 
-/// Something that runs on a node and that nobody asked for.
+/// An instance that runs on a node although nobody requested it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Orphan {
-    /// The driver's name for it.
+    /// The driver's name for the instance.
     pub name: String,
     pub detail: String,
 }

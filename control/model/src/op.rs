@@ -23,30 +23,32 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Have the image whole and checked on this node.
+    /// Ensures that this node has the complete, verified image.
     EnsureImage(EnsureImage),
     /// Drop the node's copy of an image.
     RemoveImage { image: ImageId },
-    /// Have the VM defined and running as ordered. One that is paused goes on, unless it is to be paused; one that runs already goes on, and gets or
-    /// loses disks and network cards.
+    /// Ensures that the VM is defined and running as ordered. A paused VM resumes, unless it is to be paused.
+    /// A running VM keeps running, and gains or loses disks and NICs.
     EnsureVm(Box<EnsureVm>),
-    /// Have the VM defined and not running: ACPI first, force after `grace_ms`.
+    /// Ensures that the VM is defined and not running: ACPI shutdown first, forced after `grace_ms`.
     StopVm { vm: VmId, epoch: Epoch, generation: u64, grace_ms: u64 },
     /// Restart the guest in place: stop it as `StopVm` does, then start it.
     RebootVm { vm: VmId, epoch: Epoch, generation: u64, reboots: u64, grace_ms: u64 },
-    /// Have nothing of the VM at or below this epoch: no process, no definition, no disk.
+    /// Removes everything of the VM at or below this epoch: process, definition and disk.
     RemoveVm { vm: VmId, epoch: Epoch },
-    /// Have the replica on disk, and serve it to that head alone: who was served before is cut off first.
+    /// Ensures that the replica is on disk and serves only the given head. The previous head is cut off
+    /// first.
     EnsureReplica(Box<EnsureReplica>),
-    /// Have the head running, with these replicas.
+    /// Ensures that the head is running, with these replicas.
     EnsureHead(Box<EnsureHead>),
-    /// Have the member of the database in that role. It is taken in at once; what comes of it is seen later.
+    /// Gives the database member its role. The op is accepted immediately; its outcome is observed later.
     EnsureMember(Box<EnsureMember>),
-    /// Have nothing of the replica, the head or the member at or below this epoch. A head ends in order if it can.
+    /// Removes everything of the replica, head or member at or below this epoch. A head shuts down gracefully
+    /// if it can.
     RemoveUnit { unit: Unit, epoch: Epoch },
-    /// Let go of a disk on which nothing is left: it is unused afterwards.
+    /// Releases an empty disk, which is unused afterwards.
     RemoveDisk { disk: DiskId },
-    /// Have the instance started. What comes of it is seen later.
+    /// Starts the instance. The outcome is observed later.
     EnsureInstance(Box<EnsureInstance>),
     /// Put the result of a build that has succeeded into the image store, as [`InstanceKey::archive`].
     StoreBuild(InstanceKey),
@@ -76,7 +78,8 @@ impl Op {
         }
     }
 
-    /// Ops on one subject are carried out one after the other, on different ones side by side.
+    /// The op's subject. Ops on one subject run one after the other; ops on different subjects run
+    /// concurrently.
     pub fn subject(&self) -> OpSubject {
         match self {
             Self::EnsureImage(order) => OpSubject::Image(order.image),
@@ -104,12 +107,12 @@ pub enum OpSubject {
     Disk(DiskId),
 }
 
-/// An order that a node has carried out in vain several times in a row, and goes on trying.
+/// An op that has failed on a node several times in a row, and is still being retried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failing {
     pub subject: OpSubject,
     pub tries: u32,
-    /// What the last one failed with.
+    /// Error of the last attempt.
     pub why: String,
 }
 
@@ -129,12 +132,12 @@ pub struct EnsureVm {
     pub name: Name,
     pub resources: Resources,
     pub root: Root,
-    /// Further volumes, in their order.
+    /// Additional volumes, in order.
     pub volumes: Vec<VolumeDisk>,
     pub seed: Seed,
-    /// Of its only card, where there are no networks.
+    /// MAC address of the VM's only NIC if there are no networks.
     pub mac: [u8; 6],
-    /// In their order; none: QEMU's user-mode network.
+    /// NICs, in order. If empty, QEMU's user-mode network is used.
     pub cards: Vec<Card>,
     /// Whether the guest can run virtual machines itself.
     pub nested_virtualisation: bool,
@@ -143,7 +146,7 @@ pub struct EnsureVm {
     /// The guest is to be paused. Its devices change only after it is resumed.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_paused: bool,
-    /// Without `cards`, the guest has no network at all.
+    /// If set and `cards` is empty, the guest has no network at all.
     #[serde(default, with = "crate::Since::<3>")]
     pub has_only_cards: bool,
     #[serde(default, with = "crate::Since::<3>")]
@@ -156,11 +159,11 @@ pub struct VmDevices {
     pub hardware: Hardware,
     /// The digest of the image in the CD drive.
     pub cd: Option<Digest>,
-    /// Used only if the node has no files of these stores for this placement.
+    /// Initial UEFI variables and TPM state. Used only if the node has no such files for this placement yet.
     pub stores: FirmwareStores,
-    /// None: the TPM's state is not encrypted.
+    /// `None` if the TPM's state is not encrypted.
     pub tpm_key: Option<KeyName>,
-    /// None: the host's processor, and the guest cannot move live.
+    /// `None` exposes the host's processor, which rules out live migration.
     #[serde(default, with = "crate::Since::<3>")]
     pub cpu: Option<GuestCpu>,
 }
@@ -170,7 +173,7 @@ pub struct VmDevices {
 pub struct Card {
     pub port: ResourceId,
     pub mac: [u8; 6],
-    /// Whether it has an IPv6 address to ask for.
+    /// Whether the NIC has an IPv6 address for the guest to request.
     pub has_ipv6: bool,
 }
 
@@ -195,7 +198,7 @@ pub struct RootDisk {
     pub image: ImageId,
     pub format: ImageFormat,
     pub digest: Digest,
-    /// Size that the guest sees; never below the image's.
+    /// Size that the guest sees; never below the image's size.
     pub size_bytes: u64,
 }
 
@@ -211,38 +214,39 @@ pub struct Seed {
     pub setup: GuestSetup,
 }
 
-/// A copy of a volume on this node.
+/// A replica of a volume on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnsureReplica {
     pub volume: ResourceId,
-    /// The grant by which it is here.
+    /// The epoch of the replica's placement.
     pub epoch: Epoch,
-    /// The disk that it is on; none: the system disk.
+    /// The replica's disk; `None` for the system disk.
     pub disk: Option<DiskId>,
     pub size_mib: u64,
-    /// What it stands on; none: zeros.
+    /// The base image; if `None`, the replica starts as zeros.
     pub base: Option<(ImageFormat, Digest)>,
-    /// It begins as this file, if that is still there.
+    /// File that provides the replica's initial contents, if it still exists.
     pub file: Option<FileDisk>,
-    /// Who may write to it; none: nobody.
+    /// The head that may write to the replica; if `None`, no head may.
     pub serves: Option<Serves>,
-    /// What it must prove. None: it is stale, and a damaged file may be replaced by an empty one.
+    /// The flush mark that the replica must prove it has stored. If `None`, the replica is stale, and a
+    /// damaged file may be replaced by an empty one.
     pub required: Option<Mark>,
-    /// As [`Replica::accepted`](crate::volume::Replica::accepted).
+    /// See [`Replica::accepted`](crate::volume::Replica::accepted).
     pub accepted: Option<u64>,
-    /// Its volume is in the trash and has no head: the file is kept, and no process serves it.
+    /// The volume is in the trash and has no head: the file is kept, and no process serves it.
     pub is_dormant: bool,
-    /// None: its volume is not encrypted.
+    /// `None` if the volume is not encrypted.
     #[serde(default)]
     pub key: Option<KeyName>,
     #[serde(default)]
     pub storage: StorageOrder,
 }
 
-/// What is wanted of a replica's file.
+/// Desired state of a replica's file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageOrder {
-    /// Of a new file.
+    /// Format to use for a new file.
     pub format: crate::volume::ReplicaFormat,
     /// A file in an earlier format is converted in the background.
     pub converts: bool,
@@ -254,7 +258,7 @@ pub struct StorageOrder {
 }
 
 impl StorageOrder {
-    /// Whether a file has to be converted, now or when it is its turn.
+    /// Whether the file still needs a conversion to match this desired state.
     pub fn is_unmet_by(self, file: crate::volume::ReplicaStorage) -> bool {
         file.format < Some(self.format) || self.flattens && !file.is_standalone
     }
@@ -263,7 +267,7 @@ impl StorageOrder {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serves {
     pub epoch: Epoch,
-    /// Where that head runs.
+    /// The node on which that head runs.
     pub node: NodeId,
 }
 
@@ -275,7 +279,8 @@ pub struct EnsureHead {
     pub revision: u64,
     pub size_mib: u64,
     pub replicas: BTreeMap<NodeId, HeadReplica>,
-    /// What replicas in sync must prove. Release 0.2 sends neither this field nor the next.
+    /// The flush mark that in-sync replicas must prove they have stored. Release 0.2 sends neither this field
+    /// nor `damaged`.
     #[serde(default)]
     pub required: Mark,
     #[serde(default)]
@@ -288,7 +293,8 @@ pub struct EnsureHead {
 }
 
 impl EnsureHead {
-    /// For the destination of a live migration, before the epoch is granted: a head without replicas.
+    /// Builds a head without replicas for the destination of a live migration, to run until the head's epoch
+    /// is granted.
     pub fn waiting(volume: ResourceId, epoch: Epoch, size_mib: u64) -> Self {
         Self {
             volume,
@@ -310,11 +316,12 @@ impl EnsureHead {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadReplica {
-    /// The grant by which it is there.
+    /// The epoch of the replica's placement.
     pub epoch: Epoch,
     pub address: IpAddr,
     pub is_in_sync: bool,
-    /// Its node is down, or its disk or file is faulty: the head does not wait for its proof.
+    /// The replica's node is down, or its disk or file is faulty, so the head does not wait for it to prove
+    /// its flush mark.
     #[serde(default)]
     pub is_away: bool,
 }
@@ -323,11 +330,11 @@ pub struct HeadReplica {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnsureMember {
     pub database: ResourceId,
-    /// The grant by which it is here.
+    /// The epoch of the member's placement.
     pub epoch: Epoch,
-    /// What is asked for of the database.
+    /// Generation of the database's spec.
     pub generation: u64,
-    /// Who there is, and in which role.
+    /// Revision of the membership and roles.
     pub revision: u64,
     pub engine: Engine,
     pub resources: Resources,
@@ -336,11 +343,11 @@ pub struct EnsureMember {
     pub sequence: u64,
     /// All other members. They store the member's later sequence numbers.
     pub peers: Vec<crate::endpoint::NodeAddress>,
-    /// Each with what a password is checked against.
+    /// Users with their password verifiers.
     pub users: BTreeMap<Name, String>,
     pub schemas: BTreeSet<Name>,
     pub extensions: BTreeSet<Name>,
-    /// Those that an administrator has added to the allow list.
+    /// Extensions that an administrator has added to the allow list.
     pub allowed_extensions: BTreeSet<Name>,
     pub locale: Option<String>,
     pub settings: crate::database::settings::Settings,
@@ -349,32 +356,34 @@ pub struct EnsureMember {
     pub restarts: u64,
     pub secret: Digest,
     pub encryption: Encryption,
-    /// Whose key encrypts it.
+    /// The project whose key encrypts the member's data.
     pub project: ProjectId,
     pub full_after: Timestamp,
     pub from: Option<Restore>,
-    /// By which clients find it.
+    /// DNS name by which clients find the database.
     pub dns_name: String,
-    /// The added disk that holds its data; none: the system disk.
+    /// The added disk that holds the member's data; `None` for the system disk.
     pub disk: Option<DiskId>,
     /// The city's format level, which tells what the other members understand.
     pub level: crate::Level,
     /// The major version of the database's data.
     pub version: String,
-    /// When the current period of backups started. Data of an earlier period is replaced by a copy.
+    /// When the current period of backups started. A member whose data is from an earlier period replaces it
+    /// with a fresh copy.
     pub period_since: Timestamp,
-    /// Its restore can still be abandoned, so it admits no clients.
+    /// The restore can still be abandoned, so the member admits no clients.
     pub is_restoring: bool,
-    /// The versions of its engine for which the city has a root. The node's own packages serve for others.
+    /// The engine versions for which the city has built a root file system. Other versions run from the
+    /// node's own packages.
     pub built_versions: BTreeSet<String>,
-    /// A running engine restarts when this revision of its root is on the node.
+    /// A running engine restarts once this revision of its root file system is on the node.
     pub update_to: Option<Digest>,
     /// The upgrade in progress.
     pub upgrade: Option<crate::database::upgrade::Upgrade>,
 }
 
 impl EnsureMember {
-    /// What people call the database.
+    /// The database's user-visible name.
     pub fn name(&self) -> &str {
         self.dns_name.split_once(".db.").map_or(&self.dns_name, |(name, _)| name)
     }
@@ -382,37 +391,37 @@ impl EnsureMember {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// Takes writes.
+    /// The member accepts writes.
     Primary {
-        /// Nobody ever wrote to it: it may begin empty.
+        /// The database was never written to, so it may start empty.
         is_new: bool,
         acks: Acks,
-        /// Those who have, together, everything that was acknowledged.
+        /// Members that together have every acknowledged transaction.
         confirmed: BTreeSet<NodeId>,
-        /// All other members: they may copy from it.
+        /// All other members, which may copy from the primary.
         others: BTreeSet<NodeId>,
-        /// Whether it may go on when all others are lost.
+        /// Whether the primary may continue when all other members are lost.
         may_be_alone: bool,
     },
-    /// Follows that node's member.
+    /// The member replicates from the member on the given node.
     Replica {
         of: NodeId,
-        /// It may have what nobody else has, should the primary be lost.
+        /// If the primary is lost, this replica may hold the only copy of some transactions.
         is_needed: bool,
     },
-    /// Follows nobody and takes no writes; says how far it is.
+    /// The member neither replicates nor accepts writes, and reports its position.
     Halted,
-    /// Keeps its data, and runs nothing.
+    /// The member keeps its data, and runs nothing.
     Dormant,
 }
 
-/// Who has to have a transaction before its client is told that it is safe.
+/// The members that must have a transaction before its commit is acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Acks {
     /// The primary suffices.
     Primary,
-    /// One of these, too. Nobody: commits wait.
+    /// The primary and any one of these members. If the set is empty, commits wait.
     AnyOf(BTreeSet<NodeId>),
-    /// The primary suffices, as long as none of these has everything.
+    /// The primary suffices, as long as none of these members has caught up.
     Joining(BTreeSet<NodeId>),
 }

@@ -20,7 +20,8 @@ use crate::{
     image::{Firmware, Origin, Visibility},
 };
 
-/// An operation fails at its next claim after this many, so that work that crashes its runner ends.
+/// Maximum number of attempts. The operation then fails at its next claim, so that work that crashes its
+/// runner is not retried forever.
 pub const ATTEMPTS_MAX: u32 = 10;
 /// The [kind](Workflow::kind) of a restore from a backup target.
 pub const RESTORE_KIND: &str = "backup_restore";
@@ -38,25 +39,30 @@ pub struct Operation {
     pub runner: NodeId,
     /// Index of the last start, assignment or claim. Commands with another epoch are refused.
     pub epoch: Epoch,
-    /// Number of claims so far.
+    /// Number of attempts that runners have started so far.
     pub attempts: u32,
     pub progress: OperationProgress,
-    /// Objects that the operation has created, in order. After an undo: those that were in use, and remain.
+    /// Objects that the operation has created, in order. After an undo, only the objects that were in use and
+    /// therefore not deleted.
     pub created: Vec<Subject>,
-    /// What the undo of a project's import has deleted. A repeated import may use these ids again.
+    /// The objects that the undo of a project's import has deleted. A repeated import may use these ids
+    /// again.
     pub undone: Vec<Subject>,
     /// Users that the operation has added to databases. An undo removes them.
     pub database_users: Vec<(ResourceId, String)>,
-    /// The node that the operation has drained for a restart, with its setting from before. After a failure: it stays drained.
+    /// The node that the operation has drained for a restart, with its previous setting. After a failure, the
+    /// node stays drained.
     pub drained: Option<SetNodeSchedulable>,
-    /// The database whose upgrade the operation has ordered. An undo cancels it, and the new version publishes the operation.
+    /// The database whose upgrade the operation has started. Undoing the operation cancels the upgrade; once
+    /// the database has the new version, the operation is published.
     pub upgraded: Option<ResourceId>,
-    /// The ids of the [database files](crate::database::fetched) that its runners have fetched. After a proof also those of its
-    /// databases, whose own backups are removed with these files.
+    /// The ids of the [database files](crate::database::fetched) that the operation's runners have fetched.
+    /// After a test restore, also the ids of its databases, so that their backups are removed with these
+    /// files.
     pub fetched: Vec<ResourceId>,
-    /// The result may be in use, so the operation is neither cancelled nor undone any more.
+    /// The operation's result may already be in use, so the operation can no longer be cancelled or undone.
     pub is_published: bool,
-    /// What an attempt has saved for the later ones.
+    /// Values that an attempt has saved for later attempts.
     pub checkpoints: BTreeMap<String, String>,
     /// The runner's notes and its result, as JSON.
     pub report: String,
@@ -75,7 +81,7 @@ pub enum OperationPhase {
     Cancelled,
 }
 
-/// The API words these errors.
+/// Why an operation failed. The API supplies the wording.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationError {
     /// The error of a step, as the JSON of the API's problem.
@@ -105,18 +111,18 @@ pub enum Work {
 pub struct Workflow {
     /// A code such as `dump_import`.
     pub kind: String,
-    /// None: work on the city's servers.
+    /// `None` for work on the city's servers.
     pub project: Option<ProjectId>,
     /// The project, or the existing object that the work reads or changes.
     pub subject: Subject,
     pub name: Name,
-    /// No two running operations have the same lock.
+    /// A lock name. Two operations with the same name never run concurrently.
     pub lock: Option<String>,
-    /// JSON. It is removed when the operation ends.
+    /// The parameters as JSON. They are removed when the operation ends.
     pub parameters: String,
     /// Uploaded archives. The actor's own are deleted when the operation ends, unless a release uses them.
     pub files: Vec<ImageId>,
-    /// The user's limit for each wait. It applies where the runner's own is shorter.
+    /// The user's timeout for each wait. The runner uses the longer of this and its own timeout.
     pub wait_s: u32,
     /// The backup target that the work reads. The runner has to reach it, and nothing expires there meanwhile.
     pub target: Option<Name>,
@@ -129,7 +135,7 @@ pub struct CopyImage {
     pub project: ProjectId,
     pub name: Name,
     pub visibility: Visibility,
-    /// None: detected from the data.
+    /// If `None`, the firmware is detected from the data.
     pub firmware: Option<Firmware>,
     pub source: CopySource,
     /// A volume is copied even if its replicas could keep a snapshot.
@@ -155,7 +161,7 @@ pub struct SnapshotVm {
     pub vm: VmId,
     pub project: ProjectId,
     pub name: Name,
-    /// One of a set of backups, which supplies the data instead of the VM.
+    /// A backup from a set, which supplies the data instead of the VM.
     pub backup: Option<BackupReference>,
 }
 
@@ -168,7 +174,7 @@ impl Work {
         }
     }
 
-    /// Whether it restores all lost objects of the city.
+    /// Whether this work restores all lost objects of the city.
     pub fn is_recovery(&self) -> bool {
         matches!(self, Self::Workflow(it) if it.kind == crate::backup_target::RECOVERY_KIND)
     }
@@ -181,12 +187,12 @@ impl Work {
         matches!(self, Self::Workflow(it) if it.kind == PROOF_KIND)
     }
 
-    /// Whether it creates objects from the [settings](crate::saved) in backups.
+    /// Whether this work creates objects from the [settings](crate::saved) in backups.
     pub fn recreates(&self) -> bool {
         self.is_proof() || matches!(self, Self::Workflow(it) if it.kind == RESTORE_KIND)
     }
 
-    /// Whether the two must not run at the same time.
+    /// Whether this work and `other` must not run at the same time.
     pub fn conflicts_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Workflow(own), Self::Workflow(other)) => own.lock.is_some() && own.lock == other.lock,
@@ -229,7 +235,8 @@ impl Work {
         }
     }
 
-    /// Whether a new attempt undoes the earlier one. The disks of a snapshot must be from one instant.
+    /// Whether a new attempt must undo the earlier one and start over, as for a snapshot, whose disks must
+    /// all be from one instant.
     pub fn starts_over(&self) -> bool {
         match self {
             Self::CopyImage(_) | Self::Workflow(_) => false,
@@ -255,7 +262,8 @@ pub struct OperationFence {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeOperation {
     pub id: OperationId,
-    /// [`Work::subject`], by which API tokens are checked and the audit entry is filed.
+    /// The operation's [`Work::subject`]. API token limits are checked against it, and the audit entry is
+    /// recorded under it.
     pub subject: Subject,
     pub change: OperationChange,
 }
@@ -263,7 +271,7 @@ pub struct ChangeOperation {
 /// A change with an epoch is refused unless the operation runs at that epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationChange {
-    /// A repeat changes nothing, except that a failed copy starts again.
+    /// Starts the operation. Repeating it changes nothing, except that a failed image copy starts again.
     Start {
         work: Work,
         runner: NodeId,
@@ -288,7 +296,7 @@ pub enum OperationChange {
         runner: NodeId,
         error: OperationError,
     },
-    /// Changes nothing once the operation is published.
+    /// Cancels the operation, unless it is already published.
     Cancel,
 }
 
@@ -301,7 +309,7 @@ pub enum OperationUpdate {
         value: String,
     },
     Publish,
-    /// With the last report.
+    /// The operation succeeded; holds its last report.
     Succeed(String),
     Fill {
         volume: ResourceId,
@@ -313,7 +321,7 @@ pub enum OperationUpdate {
         project: ProjectId,
         name: Name,
     },
-    /// A lost volume or database had never been written, and starts as a new one does.
+    /// A lost volume or database never had data, so it restarts empty like a new one.
     RestartEmpty(ResourceKey),
     /// This application's files are those of its next release, so the live release must not start on them.
     FilesReverted(ResourceId),

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 pub struct OutboundProxy {
     /// `http://HOST:PORT`, without a login.
     pub url: String,
-    /// `USER:PASSWORD`, not percent-encoded. It is sealed in the state.
+    /// The login as `USER:PASSWORD`, not percent-encoded. It is sealed in the state.
     pub login: Option<String>,
-    /// Reached directly: domains with their subdomains, addresses, and CIDR blocks. Blocks do not match names.
+    /// Destinations that are reached directly: domains with their subdomains, addresses, and CIDR blocks.
+    /// Blocks do not match names.
     pub exceptions: Vec<String>,
     /// PEM of the CAs of a proxy that inspects TLS.
     pub authority: Option<String>,
@@ -19,8 +20,8 @@ pub struct OutboundProxy {
 }
 
 impl OutboundProxy {
-    /// Whether a build's request may reach the proxy with this name. The owner of any other name could give the proxy
-    /// another address than the one that was checked.
+    /// Whether a build may pass this host name to the proxy unresolved. Other names are not trusted, because
+    /// their owner could give the proxy a different address than the one that was checked.
     pub fn resolves_for_builds(&self, name: &str) -> bool {
         self.build_domains.iter().any(|domain| domain == "*" || covers(domain, name))
     }

@@ -14,21 +14,23 @@ use crate::{
 };
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// A server keeps the backups of a deleted database this long: a city that is restored from an earlier state has their key.
+/// How long a server retains the backups of a deleted database. They stay useful, because a city that is
+/// restored from an earlier state still has their key.
 pub const DELETED_BACKUPS_KEPT_MS: u64 = 14 * DAY_MS;
-/// The controller's name and address fit a paragraph.
+/// Length limit of the controller's name and address: one paragraph.
 pub const CONTROLLER_CHARACTERS_MAX: usize = 500;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutsideCopy {
     pub content: CopyContent,
     pub name: Name,
-    /// None: the city's. With the name that it had, because the copy may outlast its project.
+    /// The owning project; `None` for the city. The project's name is stored too, because the copy may
+    /// outlast it.
     pub project: Option<(ProjectId, Name)>,
-    /// Its class when it left the city's control; none: it is the city's.
+    /// The data's class when it left the city's control; `None` for the city's own data.
     pub class: Option<DataClass>,
     pub place: CopyPlace,
-    /// None: unknown, as for an export.
+    /// `None` if the country is unknown, as for an export.
     pub country: Option<Country>,
     pub since: Timestamp,
     pub end: Option<CopyEnd>,
@@ -36,11 +38,12 @@ pub struct OutsideCopy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyContent {
-    /// What a server held.
+    /// Data that a server held.
     Holding(Holding),
     /// An image, volume, database or application that was read.
     Object(Subject),
-    /// Audit entries up to this index. They have user data and secrets in full, where later ones have digests.
+    /// Audit entries up to this index. They contain user data and secrets in full, whereas later entries have
+    /// only digests.
     AuditEntries { last_index: u64 },
 }
 
@@ -66,12 +69,12 @@ pub enum CopyPlace {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyEnd {
     pub at: Timestamp,
-    /// Who confirmed the erasure; none: the copy is a holding again.
+    /// Who confirmed the erasure; `None` if the copy instead came back under the city's control as a holding.
     pub confirmed_by: Option<String>,
 }
 
 impl CopyContent {
-    /// Its kind in the API.
+    /// The name of this kind of content in the API.
     pub fn word(&self) -> &'static str {
         match self {
             Self::Holding(holding) => holding.word(),

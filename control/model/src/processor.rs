@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Level, Since};
 
-/// The most names in each list of a [`Processor`].
+/// Maximum number of names in each list of a [`Processor`].
 pub const NAMES_MAX: usize = 512;
 
 /// libvirt's named models, the preferred one first. Features are added to them one by one.
@@ -34,11 +34,11 @@ const MODELS: [&str; 16] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Processor {
     pub is_emulated: bool,
-    /// The named model that is closest to it.
+    /// The named model that is closest to this processor.
     pub model: String,
     pub usable_models: BTreeSet<String>,
     pub features: BTreeSet<String>,
-    /// The newest machine type of its QEMU.
+    /// The newest machine type of the server's QEMU.
     #[serde(default, with = "Since::<4>")]
     pub machine: Option<MachineType>,
 }
@@ -64,7 +64,7 @@ impl MachineType {
 /// The processor that a guest sees, from its start until its end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestCpu {
-    /// Everything of the processor with this fingerprint.
+    /// All features of the host processor that has this fingerprint.
     Host(u64),
     Model {
         name: String,
@@ -80,7 +80,7 @@ pub enum GuestCpu {
 }
 
 impl Processor {
-    /// Without what servers below that level cannot read.
+    /// Strips what servers at `level` cannot read.
     #[must_use]
     pub fn readable_at(&self, level: Level) -> Self {
         Self { machine: self.machine.filter(|_| level >= Level::FOURTH), ..self.clone() }
@@ -107,8 +107,9 @@ impl Processor {
         }
     }
 
-    /// The model for guests that start here: what all servers with the same accelerator have in common. Until the servers
-    /// report their machine types, equal processors are passed through, as in release 0.3.
+    /// The CPU model for guests that start here: the features common to all servers with the same
+    /// accelerator. Until the servers report their machine types, equal processors are passed through, as in
+    /// release 0.3.
     pub fn common<'a>(&self, others: impl Iterator<Item = &'a Self>) -> GuestCpu {
         let others: Vec<&Self> = others.filter(|other| other.is_emulated == self.is_emulated).collect();
         let machine = self.machine.map(|own| others.iter().filter_map(|it| it.machine).fold(own, Ord::min));
@@ -127,7 +128,7 @@ impl Processor {
 }
 
 impl GuestCpu {
-    /// What an instance's record stores of it.
+    /// Fingerprint of the CPU, as stored in an instance's record.
     pub fn fingerprint(&self) -> u64 {
         match self {
             Self::Host(fingerprint) => *fingerprint,

@@ -17,7 +17,7 @@ use crate::{
 pub struct Provider {
     /// LDAP servers, which are tried in order; or one `https` URL, the OpenID issuer.
     pub urls: Vec<String>,
-    /// PEM. Empty: the system's CAs.
+    /// CA certificates in PEM; if empty, the system's CAs are used.
     pub ca: String,
     /// The LDAP service account, or the OpenID client id.
     pub account: String,
@@ -37,12 +37,12 @@ pub struct Provider {
     pub has_second_factor: bool,
     /// Groups, in lower case, with their roles.
     pub roles: BTreeSet<(String, MappedRole)>,
-    /// The index of the last change. In a command: the version that it replaces, or 0.
+    /// The Raft index of the last change. In a command, the version that the command replaces, or 0.
     pub version: u64,
 }
 
 impl Provider {
-    /// None: it is an LDAP directory.
+    /// Returns `None` for an LDAP directory.
     pub fn issuer(&self) -> Option<&str> {
         self.urls.first().map(String::as_str).filter(|url| url.starts_with("https://"))
     }
@@ -54,7 +54,7 @@ pub enum MappedRole {
     Project(ProjectId, ProjectRole),
 }
 
-/// Each field is empty if it is unknown.
+/// A person's details. Unknown fields are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
     pub full_name: String,
@@ -62,7 +62,7 @@ pub struct Person {
 }
 
 impl Person {
-    /// The limit of each field.
+    /// Maximum size of each field.
     pub const BYTES_MAX: usize = 256;
 }
 
@@ -73,7 +73,7 @@ pub struct ExternalAccount {
     pub subject: String,
     /// The account's name at the provider.
     pub login: String,
-    /// In lower case.
+    /// Group names, in lower case.
     pub groups: BTreeSet<String>,
     /// The provider has disabled the user, and can enable them again.
     pub has_left: bool,
@@ -85,11 +85,12 @@ pub enum ChangeLogins {
         name: Name,
         provider: Provider,
     },
-    /// Also disables the provider's users.
+    /// Removes the provider and disables its users.
     RemoveProvider {
         name: Name,
     },
-    /// Records what this version of a provider has reported. `name` applies only to a new user.
+    /// Creates or updates a user from what this version of the provider's settings has reported. `name`
+    /// applies only to a new user.
     Sync {
         user: UserId,
         name: Name,

@@ -23,10 +23,10 @@ pub enum Rejection {
     InUse { subject: Subject, by: String },
     #[error("{field}: {why}")]
     Invalid { field: String, why: String },
-    /// The world moved on between planning and applying; the planner plans again.
+    /// The state changed between planning and applying; the planner plans again.
     #[error("the plan is stale: {why}")]
     StalePlan { why: String },
-    /// The sender no longer owns what it speaks for.
+    /// The sender no longer owns the unit that it reports about.
     #[error("epoch {got} is no longer granted, {granted} is")]
     StaleEpoch { got: u64, granted: u64 },
     #[error("{subject} is {state}, which does not allow this")]
@@ -39,45 +39,46 @@ pub enum Rejection {
     TokenUsed,
     #[error("the node speaks protocol {node}, the city {city}: too far apart")]
     ProtocolTooFar { node: u32, city: u32 },
-    /// Too many nodes vanished at once to be sure that it is they who are gone.
+    /// So many nodes went silent together that the cause may not be their failure, so evacuation is
+    /// suspended.
     #[error("{silent} of {nodes} nodes are silent at once: nothing is evacuated until that is explained")]
     BrakeEngaged { silent: u64, nodes: u64 },
     #[error("not permitted: {why}")]
     Forbidden { why: String },
     #[error("{what}: at most {limit}")]
     LimitReached { what: String, limit: u64 },
-    /// Its project's policy does not allow this data there.
+    /// The project's policy does not allow this data on that node.
     #[error("{what} may not be on node {node} in {country}: {forbidden}")]
     DataForbidden { what: String, node: Name, country: Country, forbidden: Forbidden },
-    /// Data is where the rules that were asked for forbid it.
+    /// Data is in a place that the requested rules forbid.
     #[error("data would be where it may not be: {first}{}", more(*count))]
     DataMisplaced {
         count: u64,
-        /// The first of them, as people read them.
+        /// Human-readable list of the first misplaced items.
         first: String,
     },
     /// A volume would be lost with a disk.
     #[error("disk {disk} has the only current copy of volume {volume}, {}", stays(*is_faulty))]
     DiskNeeded { disk: String, volume: Name, is_faulty: bool },
-    /// No node has room for it with the size that is asked for.
+    /// No node has capacity for the requested size.
     #[error("{what} has room nowhere with that size: {why}")]
     NoRoom {
         what: String,
         /// What each node lacks.
         why: String,
     },
-    /// Whoever asked had read something else.
+    /// The subject has changed since the requester read it.
     #[error("{subject} was changed since it was read")]
     Changed { subject: Subject },
-    /// Of two requests with one key that came at the same time, this one came second.
+    /// Two concurrent requests had the same idempotency key, and this one came second.
     #[error("another request with the same Idempotency-Key was carried out")]
     KeyReused,
     #[error("{subject} is protected against deletion")]
     Protected { subject: Subject },
-    /// A two-person rule guards it.
+    /// A two-person rule guards the command.
     #[error("two approvers must agree before you {}", need.english())]
     ApprovalNeeded { need: Box<crate::approval::ApprovalNeed> },
-    /// From level 4 on, every new reason that needs a sentence.
+    /// From level 4 on, used for every new reason that needs a sentence.
     #[error("{}{}", kind.prefix(), message.english())]
     Coded { kind: RejectionKind, message: Message },
 }
@@ -104,7 +105,7 @@ fn stays(is_faulty: bool) -> &'static str {
     if is_faulty { "and cannot be read" } else { "for which there is no room elsewhere" }
 }
 
-/// So many are named of what would be misplaced.
+/// Maximum number of items that a rejection lists as violating the requested data rules.
 pub const MISPLACED_NAMED_MAX: usize = 5;
 
 fn more(count: u64) -> String {

@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 pub use self::day::Day;
 use crate::{Country, Timestamp};
 
-/// Clauses of one policy: more than that nobody reads.
+/// Maximum number of clauses in a policy; nobody would read more.
 pub const CLAUSES_MAX: usize = 20;
 
-/// Why a text is no part of a policy.
+/// Why a string is not a valid part of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResidencyError {
     #[error("a day is written YYYY-MM-DD, for example 2031-12-27")]
@@ -44,30 +44,30 @@ pub enum ResidencyError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum LegalBasis {
-    /// The GDPR itself holds there: the EU, Iceland, Liechtenstein and Norway.
+    /// The GDPR itself applies there: the EU, Iceland, Liechtenstein and Norway.
     Eea,
-    /// The European Commission has decided that the law there protects as well (article 45).
+    /// The European Commission has decided that the country's law gives adequate protection (article 45).
     Adequacy {
-        /// From the beginning of this day on the decision holds no more; none: it has no end.
+        /// The decision expires at the start of this day; `None` if it has no end.
         ends: Option<Day>,
     },
     None,
 }
 
-/// Members of the EU, then those of the EEA beside them.
+/// The members of the EU, followed by the other members of the EEA.
 const EEA: [&str; 30] = [
     "AT", "BE", "BG", "HR", "CY", "CZ", "DK", "EE", "FI", "FR", "DE", "GR", "HU", "IE", "IT", "LV", "LT",
     "LU", "MT", "NL", "PL", "PT", "RO", "SK", "SI", "ES", "SE", "IS", "LI", "NO",
 ];
 
-/// Decisions for a whole country, from the list of the European Commission:
+/// Adequacy decisions for an entire country, from the list of the European Commission:
 /// <https://commission.europa.eu/law/law-topic/data-protection/international-dimension-data-protection/adequacy-decisions_en>
-/// (December 2026). Those for Canada and the United States hold for some companies only, so they are not here: who has data
-/// with such a company sets the basis of the country.
+/// (December 2026). Those for Canada and the United States apply only to some companies, so they are omitted:
+/// an administrator whose data is with such a company sets the country's basis.
 const ADEQUATE: [&str; 13] = ["AD", "AR", "CH", "FO", "GB", "GG", "IL", "IM", "JE", "JP", "KR", "NZ", "UY"];
 
 impl LegalBasis {
-    /// What holds in a country unless an administrator knows better.
+    /// The default legal basis of a country, unless an administrator overrides it.
     pub fn of(country: Country) -> Self {
         let country = country.as_str();
         if EEA.contains(&country) {
@@ -81,7 +81,7 @@ impl LegalBasis {
         }
     }
 
-    /// What is left of it at some time: a decision that has ended is none.
+    /// The basis in effect at `now`: an expired decision counts as no basis.
     pub fn at(self, now: Timestamp) -> Self {
         match self {
             Self::Adequacy { ends: Some(day) } if now >= day.begins() => Self::None,
@@ -117,18 +117,18 @@ impl FromStr for LegalBasis {
     }
 }
 
-/// How sensitive data is; each class is more so than those before it.
+/// How sensitive data is. Each class is more sensitive than those before it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DataClass {
-    /// Anybody may read it.
+    /// Data that anybody may read.
     Public,
-    /// For the town hall alone, and about nobody.
+    /// Data for the administration's internal use, with no personal information.
     #[default]
     Internal,
-    /// About people (GDPR, article 4).
+    /// Data about people (GDPR, article 4).
     Personal,
-    /// About people's health, beliefs, origin or offences (GDPR, articles 9 and 10).
+    /// Data about people's health, beliefs, origin or offences (GDPR, articles 9 and 10).
     Special,
 }
 
@@ -159,14 +159,14 @@ impl FromStr for DataClass {
     }
 }
 
-/// What a clause allows.
+/// A place that a clause allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Place {
-    /// The country of the city whose data it is.
+    /// The country of the city that owns the data.
     Home,
     Eea,
-    /// Wherever an adequacy decision holds, and no longer than that.
+    /// Any country with an adequacy decision, for as long as that is valid.
     Adequacy,
     /// This country, whatever its law.
     Country(Country),
@@ -196,17 +196,17 @@ impl FromStr for Place {
     }
 }
 
-/// Data of a class, and of all that are more sensitive, is only in these places.
+/// Restricts data of one class, and of all more sensitive classes, to these places.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Clause {
     pub class: DataClass,
-    /// At least one.
+    /// The allowed places; at least one.
     pub places: BTreeSet<Place>,
 }
 
 impl Clause {
-    /// For people: what it says, as a part of a sentence.
+    /// Human-readable form of the clause, as part of a sentence.
     pub fn sentence(&self) -> String {
         let data = match self.class {
             DataClass::Public => "all data",
@@ -240,7 +240,7 @@ impl Clause {
 }
 
 impl Display for Clause {
-    /// As it is typed.
+    /// Formats the clause in the syntax that users type.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let places: Vec<String> = self.places.iter().map(Place::to_string).collect();
         write!(f, "{}:{}", self.class, places.join(","))
@@ -258,25 +258,26 @@ impl FromStr for Clause {
     }
 }
 
-/// Where data may be. Every clause holds; without any, it may be everywhere.
+/// Restricts where data may be stored. All clauses apply; with no clause, any place is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// At most [`CLAUSES_MAX`]. People count them from 1.
+    /// At most [`CLAUSES_MAX`] clauses. Users see them numbered from 1.
     pub clauses: Vec<Clause>,
 }
 
 impl Default for Policy {
-    /// What the GDPR asks of every town hall, and no more: a city outside the EEA keeps its own people's data at home.
+    /// The default requires only what the GDPR requires of every administration. A city outside the EEA keeps
+    /// its own people's data at home.
     fn default() -> Self {
         let places = [Place::Home, Place::Eea, Place::Adequacy].into();
         Self { clauses: vec![Clause { class: DataClass::Personal, places }] }
     }
 }
 
-/// What a project says of its data.
+/// A project's data classes and policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataRules {
-    /// The classes that it has; at least one. What declares none of them counts as the most sensitive.
+    /// The project's classes; at least one. An object that declares none of them gets the most sensitive.
     pub classes: BTreeSet<DataClass>,
     pub policy: Policy,
 }
@@ -288,22 +289,22 @@ impl Default for DataRules {
 }
 
 impl DataRules {
-    /// That of whatever declares none.
+    /// The default class for objects that declare none.
     pub fn class(&self) -> DataClass {
         self.classes.last().copied().unwrap_or_default()
     }
 }
 
-/// What holds for a project's data.
+/// The residency rules in effect for a project's data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Residency {
     pub rules: DataRules,
-    /// These follow when all data is where they allow it. New data obeys them already.
+    /// Rules that take effect once all data complies with them. New data obeys them already.
     pub next: Option<DataRules>,
 }
 
 impl Residency {
-    /// All that new data obeys.
+    /// All rules that new data has to obey.
     pub fn all(&self) -> impl Iterator<Item = &DataRules> {
         std::iter::once(&self.rules).chain(&self.next)
     }
@@ -313,11 +314,11 @@ impl Residency {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Data {
     pub class: DataClass,
-    /// The country of the city that answers for it.
+    /// The country of the city that is responsible for the data.
     pub home: Country,
 }
 
-/// Where a server is, and the law there.
+/// A server's location and the legal basis that applies there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Location {
     pub country: Country,
@@ -327,9 +328,9 @@ pub struct Location {
 /// A clause that forbids data to be somewhere.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forbidden {
-    /// Its place in the policy, from 1.
+    /// Number of the clause in the policy, starting at 1.
     pub clause: u64,
-    /// What it says, as people read it.
+    /// Human-readable text of the clause.
     pub sentence: String,
 }
 
@@ -340,12 +341,12 @@ impl Display for Forbidden {
 }
 
 impl Policy {
-    /// Whether it says anything about such data.
+    /// Whether any clause applies to data of this class.
     pub fn concerns(&self, class: DataClass) -> bool {
         self.clauses.iter().any(|clause| clause.class <= class)
     }
 
-    /// The first clause that keeps data from a location at some time; none: it may be there.
+    /// The first clause that bars data from a location at a given time; `None` if it may be there.
     pub fn forbids(&self, data: Data, location: Location, now: Timestamp) -> Option<Forbidden> {
         let location = Location { basis: location.basis.at(now), ..location };
         let breaks = |clause: &Clause| clause.class <= data.class && !clause.allows(data.home, location);
@@ -354,7 +355,7 @@ impl Policy {
     }
 }
 
-/// Written and read as their texts.
+/// Serialises and deserialises these types as their text form.
 macro_rules! as_text {
     ($($kind:ident)*) => {$(
         impl TryFrom<String> for $kind {

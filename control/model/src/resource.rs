@@ -26,23 +26,23 @@ use crate::{
     volume::Volume,
 };
 
-/// A resource as it is.
+/// A resource's record in the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resource {
     pub id: ResourceId,
     pub name: Name,
-    /// Its owner; none: the city.
+    /// The owning project; `None` for the city.
     pub project: Option<ProjectId>,
-    /// Made for this VM alone, and deleted with it.
+    /// Set if the resource was created only for this VM, and is deleted with it.
     pub made_for: Option<VmId>,
-    /// Raised by every change.
+    /// Incremented by every change.
     pub generation: u64,
     pub spec: Spec,
     pub created_at: Timestamp,
-    /// It cannot be deleted.
+    /// A protected resource cannot be deleted.
     #[serde(default, with = "Since::<3>")]
     pub is_protected: bool,
-    /// It is deleted, and only its data is kept.
+    /// Set if the resource was deleted and only its data is retained.
     #[serde(default, with = "Since::<3>")]
     pub trashed: Option<Box<Trashed>>,
 }
@@ -53,7 +53,7 @@ impl Resource {
     }
 }
 
-/// Which resource: ids are made by clients, and two kinds may have the same.
+/// Identifies a resource. Clients generate ids, so resources of two kinds may share one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ResourceKey {
     pub kind: Kind,
@@ -102,7 +102,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// What is asked for. A new kind goes last: the order is the stored format.
+    /// The spec of a resource. Add new kinds at the end: the order is the stored format.
     pub enum Spec {
         ExternalNetwork(ExternalNetwork) = of_city("external_network"),
         Network(Network) = of_project("network", 20),
@@ -125,13 +125,13 @@ kinds! {
     }
 }
 
-/// What is the same for all resources of a kind.
+/// Properties shared by all resources of a kind.
 pub struct About {
-    /// As in events and problems.
+    /// The kind's name in events and problems.
     pub word: &'static str,
-    /// Its owner is the city, and operators manage it; else a project's members do.
+    /// If true, the city owns the resource and operators manage it; otherwise a project's members do.
     pub is_of_city: bool,
-    /// How many a project may have unless its quota says otherwise.
+    /// How many resources of this kind a project may have, unless its quota overrides that.
     pub quota: u64,
 }
 
@@ -154,7 +154,7 @@ impl Kind {
 }
 
 impl Spec {
-    /// The resources that it cannot be without: they are not deleted while it is there.
+    /// The resources that this one depends on. They cannot be deleted while it exists.
     pub fn uses(&self) -> BTreeSet<ResourceKey> {
         let key = |kind: Kind| move |id: &ResourceId| ResourceKey { kind, id: *id };
         match self {
@@ -207,12 +207,13 @@ impl Spec {
             Self::AppSettings(settings) => {
                 settings.address.iter().map(|(external, _)| key(Kind::ExternalNetwork)(external)).collect()
             }
-            // Backup schedules too: backups outlive their volume.
+            // The other kinds depend on nothing. That includes backup schedules, because backups outlive
+            // their volume.
             _ => BTreeSet::new(),
         }
     }
 
-    /// Its host names, if the router serves it by HTTP.
+    /// The resource's host names, if the router serves it by HTTP.
     pub fn site(&self) -> Option<&Site> {
         match self {
             Self::App(App { site, .. })
@@ -222,7 +223,7 @@ impl Spec {
     }
 }
 
-/// What is asked for, by its own type.
+/// Typed access to one kind of spec.
 pub trait Of: Sized + 'static {
     const KIND: Kind;
     fn of(spec: &Spec) -> Option<&Self>;

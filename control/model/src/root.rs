@@ -12,9 +12,9 @@ use crate::{
     Digest, ImageId, Name, ProjectId, Timestamp, app::Runtime, database::Engine, image::ImageContent,
 };
 
-/// The owner of the archives that the city builds. No project has this id.
+/// The placeholder project that owns the root file systems that the city builds. No real project has this id.
 pub const OWNER: ProjectId = ProjectId::from_u128(0);
-/// The most further Debian packages of one root.
+/// Maximum number of additional Debian packages in one root file system.
 pub const PACKAGES_MAX: usize = 32;
 /// The list of a root's installed packages, relative to the root.
 pub const DPKG_STATUS: &str = "var/lib/dpkg/status";
@@ -58,7 +58,7 @@ const SEPTEMBER_2026: Timestamp = Timestamp(1_788_220_800_000);
 const JULY_2028: Timestamp = Timestamp(1_846_022_400_000);
 const JULY_2030: Timestamp = Timestamp(1_909_094_400_000);
 
-/// What a root runs.
+/// The language runtime or database engine that a root file system provides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Software {
     Language(Runtime),
@@ -66,7 +66,7 @@ pub enum Software {
 }
 
 impl Software {
-    /// The start of its roots' names.
+    /// The prefix of the names of this software's roots.
     pub const fn prefix(self) -> &'static str {
         match self {
             Self::Language(runtime) => runtime.word(),
@@ -75,18 +75,19 @@ impl Software {
         }
     }
 
-    /// Its recipes, the oldest version first.
+    /// The recipes for this software, oldest version first.
     pub fn recipes(self) -> impl DoubleEndedIterator<Item = &'static Recipe> {
         RECIPES.iter().filter(move |recipe| recipe.software == self)
     }
 
-    /// The version of applications and databases that record none: release 0.3 ran only on Debian 12.
+    /// The recipe for applications and databases that record no version: the one of Debian 12, the only
+    /// system that release 0.3 ran on.
     pub fn original(self) -> Option<&'static Recipe> {
         self.recipes().find(|recipe| recipe.suite == Suite::Bookworm)
     }
 }
 
-/// How a root is built.
+/// How the root file system for one version of a runtime or database engine is built.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Recipe {
     pub software: Software,
@@ -104,7 +105,8 @@ const fn engine(engine: Engine, version: &'static str, suite: Suite, end: &'stat
     Recipe { software: Software::Engine(engine), version, suite, upstream_end: end }
 }
 
-/// A name never changes its suite, so the collations of an index never change under it.
+/// The root file systems that the city can build. A recipe never changes its Debian release, because
+/// different collations would break existing database indexes.
 pub const RECIPES: [Recipe; 15] = [
     language(Runtime::Php, "7.4", Suite::Bullseye, "2022-11"),
     language(Runtime::Php, "8.2", Suite::Bookworm, "2026-12"),
@@ -135,13 +137,13 @@ const fn package_list(software: Software) -> &'static str {
         Software::Language(Runtime::Java) => {
             "openjdk-{v}-jre-headless tomcat10-common tomcat-jakartaee-migration msmtp"
         }
-        // Most gems of a web application have parts in C.
+        // Include a compiler, because most gems of a web application have parts in C.
         Software::Language(Runtime::Ruby) => {
             "ruby ruby-bundler ruby-dev puma ruby-rack gcc g++ make pkgconf libpq-dev libmariadb-dev libyaml-dev msmtp"
         }
         Software::Language(Runtime::Static) => "apache2-bin media-types",
         Software::Language(Runtime::Oci) => "runc msmtp",
-        // A column can name any collation of the server on which it was created.
+        // Include all locales: a column can name any collation of the server on which it was created.
         Software::Engine(Engine::Postgres) => "postgresql-{v} postgresql-{v}-postgis-3 locales-all zstd",
         Software::Engine(Engine::Mysql) => "mariadb-server-core mariadb-backup mariadb-client zstd",
     }
@@ -166,7 +168,7 @@ impl Recipe {
         full.strip_prefix(self.version).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
-    /// The server program of an engine, relative to its root. None: the recipe is a language's.
+    /// The server program of an engine, relative to its root. `None` if the recipe is for a language.
     pub fn engine_program(&self) -> Option<String> {
         match self.software {
             Software::Engine(Engine::Postgres) => {
@@ -177,7 +179,8 @@ impl Recipe {
         }
     }
 
-    /// The engine's version in the text of [`DPKG_STATUS`], if it is of another series. All series of MariaDB have the same paths.
+    /// Returns the engine version listed in a [`DPKG_STATUS`] file if it is not of this recipe's series. File
+    /// paths cannot show this, because all MariaDB series use the same paths.
     pub fn other_version<'a>(&self, dpkg_status: &'a str) -> Option<&'a str> {
         let heading = format!("Package: {}\n", packages(self.software, self.version).first()?);
         let package = dpkg_status.split("\n\n").find(|package| package.starts_with(&heading))?;
@@ -189,7 +192,8 @@ impl Recipe {
         now >= self.suite.supported_until()
     }
 
-    /// Packages that the root includes, and that a server need not have.
+    /// Packages that are included in a built root file system, but not required of a server that uses its own
+    /// packages.
     fn optional_packages(&self) -> &'static str {
         match (self.software, self.version) {
             // Java draws text with these, and Debian 13's JRE does not depend on them.
@@ -202,8 +206,8 @@ impl Recipe {
         }
     }
 
-    /// Debian's mirrors drop the updates of a release whose support has ended. If a build fails, this further argument selects
-    /// the last point release instead.
+    /// An extra `mmdebstrap` argument for retrying a failed build with the last point release, because
+    /// Debian's mirrors drop the updates of a release whose support has ended.
     pub fn fallback_argument(&self) -> Option<&'static str> {
         let hook = r#"--setup-hook=sed -i -E '/ bullseye-(security|updates) /d' "$1/etc/apt/sources.list""#;
         (self.suite == Suite::Bullseye).then_some(hook)
@@ -214,7 +218,7 @@ impl Recipe {
     pub fn mmdebstrap_arguments(&self, further: &BTreeSet<String>, mirror: Option<&str>) -> Vec<String> {
         let mut included = packages(self.software, self.version);
         included.extend(["ca-certificates", "netbase", "tzdata"].map(String::from));
-        // Debian 13 has moved names such as `Europe/Kiev` there.
+        // Debian 13 has moved names such as `Europe/Kiev` to `tzdata-legacy`.
         included.extend((self.suite >= Suite::Trixie).then(|| "tzdata-legacy".into()));
         included.extend(self.optional_packages().split_whitespace().map(String::from));
         included.extend(further.iter().cloned());
@@ -230,7 +234,8 @@ impl Recipe {
             "--dpkgopt=path-include=/usr/share/doc/*/copyright",
             "--essential-hook=mkdir -p \"$1/etc/postgresql-common/createcluster.d\" && \
              echo 'create_main_cluster = false' >\"$1/etc/postgresql-common/createcluster.d/scp.conf\"",
-            // All tenants can read a root, so it has no key and nothing of the machine that built it.
+            // All tenants can read a root file system, so remove private keys and everything about the
+            // machine that built it.
             "--customize-hook=cd \"$1/etc\" && rm -f ssl/private/* hostname resolv.conf apt/apt.conf.d/99mmdebstrap",
         ];
         let suite = self.suite.codename();
@@ -255,16 +260,16 @@ pub fn is_package_name(text: &str) -> bool {
         && text.chars().all(|c| is_alphanumeric(c) || "+-.".contains(c))
 }
 
-/// A root as an application or a database needs it.
+/// The root file system that an application or a database needs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RootSpec {
     pub name: Name,
-    /// Debian packages beyond those of its recipe.
+    /// Debian packages in addition to those of the root's recipe.
     pub packages: BTreeSet<String>,
 }
 
 impl RootSpec {
-    /// None: an administrator has to add it.
+    /// Returns `None` if the city cannot build this root file system, so that an administrator has to add it.
     pub fn recipe(&self) -> Option<&'static Recipe> {
         Recipe::named(self.name.as_str())
     }
@@ -283,10 +288,10 @@ impl fmt::Display for RootSpec {
     }
 }
 
-/// What the city knows of a root that it builds.
+/// The record of a root file system that the city builds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BuiltRoot {
-    /// The newest revision. None: no build has succeeded.
+    /// The newest revision; `None` if no build has succeeded.
     pub revision: Option<RootRevision>,
     /// When that revision last had the newest versions of all its packages.
     pub checked_at: Timestamp,
@@ -297,13 +302,13 @@ pub struct BuiltRoot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootRevision {
     pub archive: ImageId,
-    /// The digest of its packages' names and versions.
+    /// The digest of the names and versions of the revision's packages.
     pub versions: Digest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootFailure {
-    /// Failures in a row.
+    /// Number of consecutive failures.
     pub count: u32,
     pub at: Timestamp,
     pub why: String,
@@ -312,7 +317,7 @@ pub struct RootFailure {
 /// The result of a build, or of a check for updates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RootOutcome {
-    /// The reporting node holds the archive.
+    /// The build succeeded, and the reporting node has the archive.
     Built {
         revision: RootRevision,
         content: ImageContent,

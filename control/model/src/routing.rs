@@ -15,14 +15,14 @@ use crate::{
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
-    /// Where HTTP and HTTPS are served; none: nowhere.
+    /// Listen address for HTTP and HTTPS; `None` disables them.
     pub http: Option<SocketAddr>,
     pub https: Option<SocketAddr>,
     pub routes: Vec<HttpRoute>,
     pub listeners: Vec<TcpRoute>,
-    /// By names of letters, digits and dashes.
+    /// Pools, keyed by names made of letters, digits and dashes.
     pub pools: BTreeMap<String, Pool>,
-    /// For a host, the first that names it is used, and otherwise the first whose wildcard matches.
+    /// A host uses the first certificate that names it, and otherwise the first whose wildcard matches.
     pub certificates: Vec<HostCertificate>,
     /// ACME's HTTP-01 answers, by token.
     pub challenges: BTreeMap<String, String>,
@@ -45,20 +45,21 @@ pub struct RestrictedSite {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpRoute {
-    /// In lower case.
+    /// Host name, in lower case.
     pub host: String,
-    /// Whole segments, such as `/market`; empty: everything. The longest match wins, and the path is passed on unchanged.
+    /// A path prefix of complete segments, such as `/market`; empty matches everything. The longest match
+    /// wins, and the path is passed on unchanged.
     pub path: String,
     pub pool: String,
     /// Plain HTTP is served too, instead of being redirected to HTTPS.
     pub allows_http: bool,
-    /// Whose log the requests go to.
+    /// The resource whose log records the requests.
     pub owner: ResourceId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TcpRoute {
-    /// A named network namespace; none: the server's own.
+    /// A named network namespace; `None` for the server's own.
     pub namespace: Option<String>,
     pub address: SocketAddr,
     pub pool: String,
@@ -66,7 +67,7 @@ pub struct TcpRoute {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
-    /// Without any, HTTP is answered with 503, and a TCP client waits for one for a few seconds.
+    /// Without any backend, HTTP is answered with 503, and a TCP client waits a few seconds for one.
     pub backends: Vec<Backend>,
     pub check: Check,
     /// A cookie keeps a browser with its backend.
@@ -76,10 +77,10 @@ pub struct Pool {
     /// Backends take turns, however busy they are.
     #[serde(default)]
     pub is_round_robin: bool,
-    /// None: how often backends are checked follows the traffic.
+    /// If `None`, the frequency of backend checks follows the traffic.
     #[serde(default)]
     pub monitor: Option<Monitor>,
-    /// Its backend restarts at times, so an HTTP request waits for one instead of failing.
+    /// An HTTP request waits for a backend instead of failing, because the pool's backend restarts at times.
     #[serde(default)]
     pub holds_requests: bool,
 }
@@ -89,23 +90,24 @@ pub enum Check {
     /// The port accepts connections.
     #[default]
     Connect,
-    /// Any HTTP response counts, so an application whose database fails over stays in use. The request is sent only to a
-    /// backend that has left a client without a response; for the others, a connection suffices.
+    /// Any HTTP response counts as healthy, so an application stays in use while its database fails over.
+    /// Only a backend that has left a client without a response gets this request; for the others, accepting
+    /// a connection suffices.
     Responds { host: String, path: String },
     /// A status of 2xx or 3xx counts.
     Succeeds { host: String, path: String },
 }
 
-/// Connections to a backend are closed when it leaves its pool.
+/// One destination in a pool. Its connections are closed when it leaves the pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backend {
-    /// Unique in the city: letters, digits and dashes.
+    /// An id that is unique in the city, made of letters, digits and dashes.
     pub id: String,
     pub place: NodeAddress,
     /// The named network namespace on that node from which `address` is reached.
     pub namespace: String,
     pub address: SocketAddr,
-    /// It gets no new requests, and those in progress may finish.
+    /// The backend gets no new requests; requests in progress may finish.
     pub is_draining: bool,
 }
 
@@ -113,7 +115,7 @@ pub struct Backend {
 pub struct HostCertificate {
     /// Host names, or wildcards such as `*.example.org`.
     pub hosts: Vec<String>,
-    /// PEM.
+    /// Certificate chain in PEM.
     pub chain: String,
     pub key: String,
 }
@@ -128,16 +130,17 @@ pub fn member_id(balancer: ResourceId, placement: Epoch) -> String {
     format!("member-{}-{}", balancer.0.simple(), placement.0)
 }
 
-/// The cookie of a console session. Browsers send it to every port of a host, so the router keeps it from applications.
+/// The cookie of a console session. Browsers send it to every port of a host, so the router removes it from
+/// requests to applications.
 pub const SESSION_COOKIE: &str = "__Host-scp-session";
-/// Starts the names of that cookie and of the cookies of staff logins.
+/// Prefix of the names of the session cookie and of the cookies of staff logins.
 pub const COOKIE_PREFIX: &str = "__Host-scp-";
 
 /// The login name, full name, mail address and groups of the person who uses a staff-only site.
 pub const USER_HEADERS: [&str; 4] =
     ["x-forwarded-user", "x-forwarded-name", "x-forwarded-email", "x-forwarded-groups"];
 
-/// Request headers that applications take for a proxy's statement about the client or the URL.
+/// Request headers that applications trust as a proxy's information about the client or the URL.
 pub const PROXY_HEADERS: [&str; 20] = [
     "x-forwarded-for",
     "x-forwarded-host",
@@ -153,14 +156,15 @@ pub const PROXY_HEADERS: [&str; 20] = [
     "x-real-ip",
     "true-client-ip",
     "cf-connecting-ip",
-    // The scheme and the path. gunicorn accepts `SCRIPT_NAME` and `PATH_INFO` from loopback, which is the router.
+    // Headers for the scheme and the path. gunicorn accepts `SCRIPT_NAME` and `PATH_INFO` from loopback,
+    // which is the router.
     "front-end-https",
     "x-url-scheme",
     "x-original-url",
     "x-rewrite-url",
     "script-name",
     "path-info",
-    // CGI turns it into `HTTP_PROXY`.
+    // CGI turns this header into `HTTP_PROXY`.
     "proxy",
 ];
 

@@ -4,30 +4,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, NodeId, Timestamp};
 
-/// Where a sandbox runs, and by which grant.
+/// Where a sandbox runs, and the epoch that granted the placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     pub node: NodeId,
-    /// Index of the `Bind` that granted it.
+    /// Index of the `Bind` that granted the placement.
     pub epoch: Epoch,
     pub since: Timestamp,
 }
 
-/// What the owner wants.
+/// The power state that the owner requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Power {
     Running,
     Stopped,
 }
 
-/// What happens when the inside ends without having been asked to.
+/// What to do when the workload exits without having been asked to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub enum RestartPolicy {
-    /// Started again however it ended.
+    /// Restarts the workload however it exited.
     Always,
-    /// Started again after a crash; a shutdown from inside is respected.
+    /// Restarts the workload after a crash; a shutdown from inside is respected.
     #[default]
     OnFailure,
-    /// Left as it is.
+    /// The workload is never restarted.
     Never,
 }

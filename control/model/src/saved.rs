@@ -21,10 +21,11 @@ use crate::{
 };
 
 pub const SETTINGS_FILE: &str = "settings.json";
-/// Raised when an older release would restore the settings wrongly.
+/// Format version of the settings in a backup. Raise it when an older release would restore the settings
+/// wrongly.
 pub const SETTINGS_VERSION: u32 = 1;
 
-/// In a backup its secrets are not sealed, so it does not implement `Debug`.
+/// Settings in a backup. Their secrets are not sealed, so this type does not implement `Debug`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct SavedSettings {
     pub version: u32,
@@ -63,7 +64,7 @@ pub struct SavedProject {
     pub trash_retention_s: Option<u64>,
     pub rules: Option<DataRules>,
     pub roles: BTreeMap<UserId, ProjectRole>,
-    /// Of its own two-person rule.
+    /// Approvers of the project's own two-person rule.
     pub approvers: Option<BTreeSet<UserId>>,
 }
 
@@ -78,11 +79,11 @@ pub struct SavedImage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedVmControl {
-    /// The one in effect, which may be that of its image.
+    /// The firmware in effect, which may be that of the VM's image.
     pub firmware: Firmware,
-    /// None: its disk is ephemeral.
+    /// The root volume; `None` if the VM's disk is ephemeral.
     pub root: Option<ResourceId>,
-    /// Its further volumes in the guest's order, and its ports.
+    /// The VM's additional volumes in the guest's order, and its ports.
     pub devices: Vec<ResourceKey>,
     pub is_locked: bool,
     pub has_nesting: bool,
@@ -117,18 +118,18 @@ fn resource(kind: Kind, id: ResourceId) -> Subject {
 }
 
 impl SavedRecord {
-    /// None: it is no resource.
+    /// Returns `None` if the record is not a resource.
     pub fn kind(&self) -> Option<Kind> {
         if let Subject::Resource(key) = self.subject { Some(key.kind) } else { None }
     }
 
-    /// Whether objects of its kind have restore points of their own.
+    /// Whether objects of this kind have restore points of their own.
     pub fn is_service(&self) -> bool {
         matches!(self.subject, Subject::Vm(_))
             || matches!(self.kind(), Some(Kind::App | Kind::Database | Kind::Volume))
     }
 
-    /// The objects that return with this one.
+    /// The objects that are restored together with this one.
     fn needs(&self) -> Vec<Subject> {
         match &self.spec {
             SavedSpec::Project(_)
@@ -147,7 +148,7 @@ impl SavedRecord {
         }
     }
 
-    /// The objects with which this one returns, although they do not refer to it.
+    /// The objects with which this one is restored, although they do not refer to it.
     fn serves(&self) -> Vec<Subject> {
         match &self.spec {
             SavedSpec::Resource(Spec::Subnet(it)) => vec![resource(Kind::Network, it.network)],
@@ -164,7 +165,8 @@ impl SavedRecord {
 }
 
 impl SavedSettings {
-    /// The project, the `seeds`, and all that they need. A project needs everything. `follows` selects the objects whose needs count.
+    /// Reduces the settings to the project, the `seeds`, and the objects that they depend on. A project as a
+    /// seed depends on everything. Dependencies are followed only from objects that `follows` accepts.
     pub fn around(mut self, seeds: &[Subject], follows: impl Fn(&SavedRecord) -> bool) -> Self {
         if seeds.iter().any(|it| matches!(it, Subject::Project(_))) {
             return self;

@@ -20,11 +20,13 @@ use crate::{
 };
 
 pub const PREFIX: &str = "scp-sealed-1:";
-/// The nonce and the tag.
+/// Size of the nonce and the tag.
 const OVERHEAD_BYTES: usize = 12 + 16;
-/// Stands for the city among the [project keys](crate::keys::CityKeys). No project has this id.
+/// The placeholder project id under which the city's own key is stored among the [project
+/// keys](crate::keys::CityKeys). No real project has this id.
 pub const CITY_KEY: ProjectId = ProjectId::from_u128(0x5ec2_e750_f7e0_c17a_9b3d_41d6_8f02_77c1);
-/// Separates the key of a project's secrets from the keys of its resources.
+/// A placeholder resource id for the key that seals a project's secrets, so that it differs from the keys of
+/// the project's resources.
 const OF_PROJECT: ResourceId = ResourceId::from_u128(CITY_KEY.0.as_u128());
 
 pub fn is_sealed(value: &[u8]) -> bool {
@@ -61,7 +63,7 @@ pub fn key_of_user(user: UserId) -> KeyName {
 /// A record of the state that has secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretHolder {
-    /// With the releases of an application, and the VM of a volume in the trash.
+    /// Includes the releases of an application, and the VM of a volume in the trash.
     Resource(ResourceKey),
     Vm(VmId),
     User(UserId),
@@ -70,7 +72,7 @@ pub enum SecretHolder {
     Provider(crate::Name),
 }
 
-/// Returns the replacement of a secret; none leaves it as it is.
+/// Returns the replacement of a secret, or `None` to leave it unchanged.
 pub type Replace<'a> = dyn FnMut(&[u8]) -> Option<Vec<u8>> + 'a;
 
 /// A value that may contain secrets.

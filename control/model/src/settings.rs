@@ -8,7 +8,7 @@ use crate::Timestamp;
 
 const DAY_S: u32 = 86_400;
 const HOUR_MS: u64 = 3_600_000;
-/// After a request for updates, builds and restarts start for this long.
+/// After an administrator requests updates, builds and restarts may begin for this long.
 const REQUESTED_WINDOW_MS: u64 = 2 * HOUR_MS;
 
 /// The defaults are part of the stored format: a snapshot omits settings that equal them.
@@ -24,13 +24,14 @@ pub struct CitySettings {
     pub shutdown_timeout_s: u32,
     /// Until this time, VMs stay on nodes that are down, and no node's replicas are rebuilt.
     pub maintenance_until: Option<Timestamp>,
-    /// A login without a second factor can only enable one.
+    /// If set, a user who logs in without a second factor can do nothing but enable one.
     pub requires_second_factor: bool,
     /// The hour, in UTC, at which the daily window for restarts with security updates opens.
     pub update_hour: u32,
     /// The length of that window in hours. 0: services restart only on request.
     pub update_window_h: u32,
-    /// When an administrator last requested that all roots are checked and outdated services restart.
+    /// When an administrator last requested that all root file systems are checked for updates and outdated
+    /// services restart.
     pub update_requested_at: Option<Timestamp>,
 }
 
@@ -38,11 +39,11 @@ impl Default for CitySettings {
     fn default() -> Self {
         Self {
             evacuation_delay_s: 0,
-            // A firmware update reboots a server several times.
+            // Long enough for a firmware update, which reboots a server several times.
             rebuild_delay_s: 1800,
             // About half of a 1 Gbit/s link.
             background_mib_s: 64,
-            // The default of libvirt-guests.
+            // The same default as libvirt-guests.
             shutdown_timeout_s: 300,
             maintenance_until: None,
             requires_second_factor: false,

@@ -9,15 +9,15 @@ use crate::{ResourceId, Since, Timestamp, VmId, label::Labels, staff::Access};
 /// The host names of an application or of an HTTP load balancer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Site {
-    /// Its label below the city's domain. Decided in `apply`.
+    /// The site's label below the city's domain. Assigned in `apply`.
     pub subdomain: Option<String>,
-    /// That label stays reserved, and the router does not serve it.
+    /// The router does not serve the subdomain, but its label stays reserved.
     pub omits_default_route: bool,
-    /// Further host names. Each belongs to the first project that uses it.
+    /// Additional host names. Each belongs to the first project that uses it.
     pub routes: BTreeSet<Route>,
     /// Plain HTTP is served too, instead of being redirected to HTTPS.
     pub allows_http: bool,
-    /// Applies to all of its host names.
+    /// The access rule for all of the site's host names.
     #[serde(default, with = "Since::<4>")]
     pub access: Access,
 }
@@ -25,7 +25,7 @@ pub struct Site {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Route {
     pub host: String,
-    /// Such as `/market`; empty: everything.
+    /// A path prefix such as `/market`; empty matches everything.
     pub path: String,
 }
 
@@ -53,7 +53,7 @@ impl std::str::FromStr for Route {
     }
 }
 
-/// That a text is a DNS name in lower case (RFC 1123), and not an address.
+/// Checks that `host` is a lower-case DNS name (RFC 1123), and not an address.
 pub fn check_host(host: &str) -> Result<(), String> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
@@ -71,7 +71,7 @@ pub fn check_host(host: &str) -> Result<(), String> {
     }
 }
 
-/// That a text is empty, or whole segments of a URL's path.
+/// Checks that `path` is empty, or consists of complete URL path segments.
 pub fn check_url_path(path: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~".contains(c);
     let is_segment = |it: &str| !matches!(it, "" | "." | "..") && it.chars().all(is_plain);
@@ -82,11 +82,12 @@ pub fn check_url_path(path: &str) -> Result<(), String> {
     }
 }
 
-/// The certificate of a host name. Without one, the city's CA issues one. The console's belongs to no project.
+/// The TLS certificate of a host name. A host name without such a resource gets a certificate from the city's
+/// CA. The console's certificate belongs to no project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     pub host: String,
-    /// The leader obtains and renews it by ACME. Otherwise a user has uploaded it.
+    /// If true, the leader obtains and renews the certificate by ACME. Otherwise a user has uploaded it.
     pub is_acme: bool,
     pub issued: Option<Issued>,
     /// `issued` was uploaded, and serves only until ACME has issued another.
@@ -104,7 +105,7 @@ impl Certificate {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issued {
-    /// PEM.
+    /// Certificate chain in PEM.
     pub chain: String,
     pub key: String,
     pub issuer: String,
@@ -112,7 +113,7 @@ pub struct Issued {
     pub not_after: Timestamp,
 }
 
-/// Without the key.
+/// Omits the private key.
 impl std::fmt::Debug for Issued {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Issued({:?} until {})", self.issuer, self.not_after.0)
@@ -120,7 +121,7 @@ impl std::fmt::Debug for Issued {
 }
 
 impl Issued {
-    /// When two thirds of its lifetime have passed.
+    /// The time at which two thirds of the certificate's lifetime have passed.
     pub fn renewal_at(&self) -> Timestamp {
         self.not_before.plus_ms(self.not_after.since_ms(self.not_before) / 3 * 2)
     }
@@ -130,25 +131,25 @@ impl Issued {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadBalancer {
     pub front: Front,
-    /// Where members listen.
+    /// Port on which the members listen.
     pub member_port: u16,
-    /// A VM that no longer exists is ignored.
+    /// The member VMs. A VM that no longer exists is ignored.
     pub members: BTreeSet<VmId>,
-    /// The project's VMs that have all of these labels are members too; empty: none are.
+    /// The project's VMs that have all of these labels are members too. An empty selector matches none.
     pub selector: Labels,
-    /// A member is healthy while this path has a status of 2xx or 3xx; none: while its port accepts connections.
+    /// A member is healthy while this path returns 2xx or 3xx; if `None`, while its port accepts connections.
     pub health_path: Option<String>,
     pub is_sticky: bool,
     /// Members take turns. Otherwise the least busy one is chosen.
     #[serde(default, with = "Since::<3>")]
     pub is_round_robin: bool,
-    /// None: the router checks members as it does those of applications.
+    /// If `None`, the router checks members as it checks the instances of applications.
     #[serde(default, with = "Since::<3>")]
     pub monitor: Option<Monitor>,
 }
 
 impl LoadBalancer {
-    /// Without members.
+    /// Creates a load balancer without members.
     pub fn new(front: Front) -> Self {
         Self {
             front,
@@ -169,12 +170,12 @@ impl LoadBalancer {
         }
     }
 
-    /// Its network and its address there, if it is private.
+    /// The network and address of a private load balancer.
     pub fn private_address(&self) -> Option<(ResourceId, Ipv4Addr)> {
         self.private_front().and_then(|front| Some((front.network, front.address?)))
     }
 
-    /// Its TCP port at that address.
+    /// The TCP port of a private load balancer.
     pub fn private_port(&self) -> Option<u16> {
         self.private_front()?.port
     }
@@ -189,9 +190,9 @@ impl LoadBalancer {
 pub struct Monitor {
     pub interval_s: u16,
     pub timeout_s: u16,
-    /// Checks in a row that an unhealthy member must pass.
+    /// Number of consecutive checks that an unhealthy member must pass.
     pub rise: u8,
-    /// Checks in a row that a healthy member must fail.
+    /// Number of consecutive checks that a healthy member must fail.
     pub fall: u8,
     /// The HTTP statuses of a healthy member, such as `200,202` or `200-204`.
     pub statuses: String,
@@ -204,7 +205,7 @@ impl Default for Monitor {
 }
 
 impl Monitor {
-    /// None: `statuses` is malformed.
+    /// Returns `None` if `statuses` is malformed.
     pub fn status_ranges(&self) -> Option<Vec<RangeInclusive<u16>>> {
         let status = |text: &str| text.trim().parse().ok().filter(|status| (100..600).contains(status));
         let range = |text: &str| {
@@ -219,11 +220,12 @@ impl Monitor {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrivateFront {
     pub network: ResourceId,
-    /// None in a request: a free one.
+    /// In a request, `None` selects a free address.
     pub address: Option<Ipv4Addr>,
-    /// None: the address is reserved, and nothing listens.
+    /// If `None`, the address is reserved and nothing listens on it.
     pub port: Option<u16>,
-    /// The network port that holds the address, for several load balancers and a floating IP. None: the address is its own.
+    /// The network port that holds the address, so that several load balancers and a floating IP can share
+    /// it. `None` if the address is the load balancer's own.
     #[serde(default, with = "Since::<4>")]
     pub vip_port: Option<ResourceId>,
 }
@@ -231,10 +233,10 @@ pub struct PrivateFront {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Front {
     Http(Site),
-    /// A port of the router's addresses; none asked for: a free one of [`BALANCER_PORTS`].
+    /// A port on the router's addresses. If none is requested, a free one of [`BALANCER_PORTS`] is assigned.
     Tcp(Option<u16>),
     Private(PrivateFront),
-    /// It can become `Tcp`, and has no port until then.
+    /// The front has no port yet. It can become `Tcp` later.
     Closed,
 }
 

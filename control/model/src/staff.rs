@@ -9,15 +9,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Timestamp, network::IpRange};
 
-/// The login page's label below the city's domain. No tenant's script runs on that origin.
+/// The login page's subdomain below the city's domain. It is a separate origin, so no tenant's script runs
+/// there.
 pub const LOGIN_LABEL: &str = "scp-login";
 
 /// Who may reach a site. A request must meet each condition that is not empty, so the default admits everybody.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
-    /// A login of a member of one of these directory groups.
+    /// Requires a login as a member of one of these directory groups.
     pub groups: BTreeSet<String>,
-    /// A client address in one of these networks.
+    /// Requires a client address in one of these networks.
     pub networks: BTreeSet<IpRange>,
 }
 
@@ -26,7 +27,7 @@ impl Access {
         self.groups.is_empty() && self.networks.is_empty()
     }
 
-    /// An unknown address is in no network.
+    /// Whether the client's address is allowed. An unknown address matches no network.
     pub fn admits_address(&self, address: Option<IpAddr>) -> bool {
         self.networks.is_empty()
             || address.is_some_and(|address| self.networks.iter().any(|it| it.contains(address)))
@@ -43,7 +44,7 @@ pub struct Person {
     /// Empty if unknown, like `email`.
     pub full_name: String,
     pub email: String,
-    /// The person's groups among those that sites name, as the sites spell them.
+    /// Those of the person's groups that sites' access rules name, spelled as in those rules.
     pub groups: BTreeSet<String>,
 }
 
@@ -70,7 +71,7 @@ pub struct Redirect {
     pub pending: String,
 }
 
-/// It has no `Debug`, because it contains secrets.
+/// Does not implement `Debug`, because it contains secrets.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     Methods,

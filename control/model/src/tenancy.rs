@@ -28,7 +28,8 @@ pub struct City {
     /// The authority's private key, encrypted under the city key that only voters hold.
     pub ca_key_sealed: Vec<u8>,
     pub created_at: Timestamp,
-    /// Whether a server that an operator invited needs an administrator's approval. `None`: nobody has decided, so it does not.
+    /// Whether a server that an operator invited needs an administrator's approval. `None` means that nobody
+    /// has decided, and no approval is needed.
     #[serde(default, with = "Since::<3>")]
     pub requires_join_approval: Option<bool>,
     /// PostgreSQL extensions that an administrator has added to the allow list.
@@ -39,7 +40,8 @@ pub struct City {
     /// The CAs that were replaced, the latest first.
     #[serde(default, with = "Since::<4>")]
     pub former_authorities: Vec<FormerAuthority>,
-    /// When the last secret was sealed that had been stored in the clear. Older log entries and backups still have it.
+    /// When the last cleartext secret in the state was sealed. Log entries and backups from before that time
+    /// still contain cleartext secrets.
     #[serde(default, with = "Since::<4>")]
     pub had_clear_secrets_until: Option<Timestamp>,
     #[serde(default, with = "Since::<4>")]
@@ -47,10 +49,11 @@ pub struct City {
 }
 
 impl City {
-    /// A client or a server that has missed more replacements of the CA does not recognise the city.
+    /// Maximum number of cross-certificates. A client or a server that has missed more replacements of the CA
+    /// does not recognise the city.
     pub const CROSS_CERTIFICATES_MAX: usize = 3;
 
-    /// What leads from the present CA to the last former ones, in PEM.
+    /// Cross-certificates, in PEM, that link the current CA to the most recent former CAs.
     pub fn cross_certificates(&self) -> String {
         let recent = self.former_authorities.iter().take(Self::CROSS_CERTIFICATES_MAX);
         recent.map(|it| it.cross_certificate.as_str()).collect()
@@ -65,7 +68,7 @@ impl City {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerAuthority {
     pub certificate: String,
-    /// Its successor's key, certified by it. Clients that still trust it thus keep working.
+    /// The successor's key, certified by this CA, so that clients which still trust this CA keep working.
     pub cross_certificate: String,
     pub replaced_at: Timestamp,
 }
@@ -84,15 +87,16 @@ pub struct Project {
     pub name: Name,
     pub quota: Quota,
     pub created_at: Timestamp,
-    /// What its guests may reach in the servers' networks.
+    /// Destinations in the servers' networks that the project's guests may reach.
     #[serde(default, with = "Since::<3>")]
     pub egress: BTreeSet<Allowance>,
-    /// None: [`RETENTION_S`](crate::trash::RETENTION_S).
+    /// Defaults to [`RETENTION_S`](crate::trash::RETENTION_S).
     #[serde(default, with = "Since::<3>")]
     pub trash_retention_s: Option<u64>,
 }
 
-/// What a project may have at once. Counted in `apply`, so it cannot race.
+/// Limits on a project's concurrent usage. Usage is counted in `apply`, so concurrent requests cannot exceed
+/// the limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     pub vms: u64,
@@ -109,8 +113,8 @@ impl Default for Quota {
     }
 }
 
-/// A change of a quota: what is given is set, the rest stays. Merged in `apply`, so that two changes of
-/// different parts are both kept.
+/// A partial update of a quota. It is merged in `apply`, so that concurrent changes of different limits are
+/// both kept.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaChange {
     pub vms: Option<u64>,
@@ -136,7 +140,7 @@ impl QuotaChange {
 }
 
 impl From<Quota> for QuotaChange {
-    /// Sets every part.
+    /// Creates a change that sets every limit.
     fn from(quota: Quota) -> Self {
         let Quota { vms, vcpus, memory_mib, disk_mib, images, keypairs } = quota;
         Self {
@@ -153,9 +157,9 @@ impl From<Quota> for QuotaChange {
 /// A role over the whole city.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum CityRole {
-    /// Departments, projects, users and quotas; machines too.
+    /// Manages departments, projects, users and quotas, and also the machines.
     Admin,
-    /// Machines: nodes, join tokens, images for all. Reads no tenant data.
+    /// Manages the machines: nodes, join tokens and public images. Reads no tenant data.
     Operator,
     /// Reads events and the audit log.
     Auditor,
@@ -164,7 +168,7 @@ pub enum CityRole {
 /// A role in one project; each includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ProjectRole {
-    /// Sees.
+    /// Read-only access.
     Reader,
     /// Creates, changes and deletes resources.
     Member,
@@ -181,10 +185,10 @@ pub struct User {
     pub city_roles: BTreeSet<CityRole>,
     pub grants: BTreeMap<ProjectId, ProjectRole>,
     pub enabled: bool,
-    /// Access tokens signed before are refused.
+    /// Access tokens signed before this time are refused.
     pub tokens_valid_from: Timestamp,
     pub created_at: Timestamp,
-    /// With it, a login needs a code as well as the password.
+    /// If set, a login needs a TOTP code as well as the password.
     #[serde(default, with = "Since::<3>")]
     pub totp: Option<TotpSecret>,
     /// Browser sessions that were logged out, each with its expiry.
@@ -194,7 +198,7 @@ pub struct User {
     pub second_factor: SecondFactor,
     #[serde(default, with = "Since::<4>")]
     pub person: Person,
-    /// None: a local user. The others have no password here.
+    /// `None` for a local user. External users have no password in the city.
     #[serde(default, with = "Since::<4>")]
     pub external: Option<ExternalAccount>,
 }
@@ -205,10 +209,10 @@ impl User {
     }
 }
 
-/// What the city records about a user's TOTP secret.
+/// The usage record of a user's TOTP secret, and the recovery codes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecondFactor {
-    /// Logins up to this time had no code of it.
+    /// When the secret was enabled. Logins up to this time did not present a code for it.
     pub enabled_at: Timestamp,
     /// The time step of the last code that was used. Only later ones are accepted.
     pub last_step: u64,
@@ -232,7 +236,7 @@ impl SecondFactor {
 pub struct TotpSecret(pub Vec<u8>);
 
 impl TotpSecret {
-    /// From the minimum of RFC 4226 to the block size of SHA-1.
+    /// Valid lengths: from the minimum of RFC 4226 to the block size of SHA-1.
     pub const BYTES: RangeInclusive<usize> = 16..=64;
 }
 
@@ -262,10 +266,11 @@ pub struct JoinToken {
     pub expires_at: Timestamp,
     pub used: Option<(NodeId, Timestamp)>,
     pub created_at: Timestamp,
-    /// An administrator, or root on a server, created it: its server needs no approval.
+    /// An administrator, or root on a server, created the token, so its server needs no approval.
     #[serde(default, with = "Since::<3>")]
     pub is_from_administrator: bool,
-    /// The server that presented it and needs approval. No other server can use the token from then on.
+    /// The server that presented the token and needs approval. No other server can use the token from then
+    /// on.
     #[serde(default, with = "Since::<3>")]
     pub applicant: Option<Applicant>,
 }
@@ -280,31 +285,31 @@ pub struct Applicant {
     pub is_approved: bool,
 }
 
-/// What an API token may of what its owner may. Nothing is set: all of it.
+/// Restricts an API token to part of its owner's permissions. With no limit set, it has all of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenLimits {
-    /// Nothing but this project.
+    /// Restricts the token to this project.
     pub project: Option<ProjectId>,
-    /// In projects at most what this role may, and nothing that needs a role in the city.
+    /// Limits the token to this role's permissions in projects, and bars everything that needs a city role.
     pub role: Option<ProjectRole>,
-    /// Sees, and changes nothing.
+    /// The token can read, but change nothing.
     pub is_read_only: bool,
 }
 
-/// With what a program asks in the name of a user. It ends with that user.
+/// The credential with which an API client acts for a user. It stops working when the user's account ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiToken {
     pub id: ApiTokenId,
     pub user: UserId,
-    /// Unique among the tokens of its user.
+    /// The token's name, unique among its user's tokens.
     pub name: Name,
     /// SHA-256 of the secret; the secret itself is nowhere in the state.
     pub secret_digest: Digest,
     pub limits: TokenLimits,
-    /// None: when it is revoked.
+    /// `None` if the token is valid until it is revoked.
     pub expires_at: Option<Timestamp>,
     pub created_at: Timestamp,
-    /// Less than an hour before its last use.
+    /// The recorded time of use, less than an hour before the actual last use.
     pub used_at: Option<Timestamp>,
 }
 

@@ -1,8 +1,9 @@
 //! Detects control characters in user-supplied text.
 
-/// The first control character in it.
+/// The first control character in `text`.
 pub fn control_character(text: &str) -> Option<char> {
-    // Most are printable ASCII, which their bytes tell, many at once, at a fraction of what reading characters costs.
+    // Fast path: most texts are printable ASCII, and checking many bytes at once costs a fraction of decoding
+    // characters.
     let is_plain = text.bytes().fold(true, |plain, byte| plain & (b' '..=b'~').contains(&byte));
     if is_plain { None } else { text.chars().find(|c| c.is_control()) }
 }

@@ -21,7 +21,7 @@ use crate::{
 
 /// How long entries are kept unless their project has its own setting, in seconds: seven days.
 pub const RETENTION_S: u64 = 7 * 24 * 3600;
-/// A year. Anything longer is a job for backups.
+/// Maximum retention: a year. Anything longer is a job for backups.
 pub const RETENTION_S_MAX: u64 = 365 * 24 * 3600;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,14 +42,14 @@ pub struct DeletedVm {
     pub spec: VmSpec,
     pub created_at: Timestamp,
     pub has_nesting: bool,
-    /// Its own security group, ports and floating IP, each after those that it uses.
+    /// The VM's own security group, ports and floating IP, each listed after those that it uses.
     pub parts: Vec<VmPart>,
-    /// Ports and volumes that were attached to it, and outlived it.
+    /// Ports and volumes that were attached to the VM, and outlived it.
     pub attached: Vec<ResourceKey>,
-    /// Floating IPs that outlived it, each with the port that it led to.
+    /// Floating IPs that outlived the VM, each with the port that it led to.
     pub floating_ips: Vec<(ResourceId, ResourceId)>,
     pub stores: FirmwareStores,
-    /// Its further volumes, in the guest's order.
+    /// The VM's additional volumes, in the guest's order.
     #[serde(default, with = "Since::<4>")]
     pub disks: Vec<FormerDisk>,
 }
@@ -58,7 +58,8 @@ pub struct DeletedVm {
 pub struct FormerDisk {
     pub id: ResourceId,
     pub name: Name,
-    /// The volume entered the trash with the VM. It has its own mark, so an early purge takes only one disk.
+    /// The volume entered the trash with the VM. It is a separate trash entry, so purging it early removes
+    /// only this disk.
     pub is_deleted_with_vm: bool,
 }
 
@@ -76,10 +77,10 @@ pub enum PurgeReason {
     Expired,
     /// A disk is nearly full, or something in use needs the capacity.
     SpaceNeeded,
-    /// Its project's trash has too many entries.
+    /// The project's trash has too many entries.
     TooMany,
     ProjectDeleted,
-    /// Its only current replica was on a server or disk that is given up.
+    /// The only current replica was on a server or disk that was abandoned.
     StorageRemoved,
 }
 
@@ -112,7 +113,7 @@ impl Resource {
         self.trashed.as_ref()?.vm.as_ref()
     }
 
-    /// What users know this entry of the trash as: the VM, if it is a VM's root volume.
+    /// The subject that users know this trash entry as: the VM, if the entry is a VM's root volume.
     pub fn trash_subject(&self) -> Subject {
         self.deleted_vm().map_or(Subject::Resource(self.key()), |vm| Subject::Vm(vm.id))
     }
@@ -122,7 +123,7 @@ impl Resource {
         self.deleted_vm().map_or(&self.name, |vm| &vm.spec.name)
     }
 
-    /// The images that have to exist as long as it does.
+    /// The images that have to exist as long as this resource does.
     pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
         let base = Volume::of(&self.spec).and_then(Volume::base_image);
         base.into_iter().chain(self.deleted_vm().and_then(|vm| vm.spec.base_image()))

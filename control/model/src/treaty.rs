@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CityId, Country, Digest, Timestamp, residency::DataClass};
 
-/// Questions that a treaty may allow. New ones at the end: their order is the format.
+/// The queries that a treaty may allow. Add new ones at the end: their order is the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Question {
-    /// How the city's cloud is, and what sizes of VMs it has.
+    /// The health of the city's cloud, and its flavors.
     Status,
-    /// Its servers.
+    /// The city's servers.
     Nodes,
-    /// Its public images, which may be copied, too.
+    /// The city's public images, which may also be copied.
     Images,
-    /// What is in its projects.
+    /// The contents of the city's projects.
     Projects,
-    /// Its catalog of published applications, which may be installed.
+    /// The city's catalog of published applications, which may be installed.
     Apps,
     /// Storing encrypted backups there, if its administrator agrees: see [`crate::vault`].
     Backups,
@@ -43,38 +43,38 @@ impl Question {
     }
 }
 
-/// A treaty with another city, as this one keeps it.
+/// A treaty with another city, as this city stores it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Treaty {
     /// The other city.
     pub city: CityId,
     pub country: Country,
-    /// Who answers for the data there.
+    /// The data controller of the other city.
     pub controller: String,
-    /// Certificate (PEM) of its authority. Only a new treaty replaces it.
+    /// Certificate (PEM) of the other city's CA. Only a new treaty replaces it.
     pub authority: String,
-    /// SHA-256 of that certificate: what the two administrators compared.
+    /// SHA-256 of that certificate, which the two administrators compared.
     pub key: Digest,
-    /// Where its servers were when it signed; others are heard of over the link.
+    /// Addresses of the other city's servers at signing. Further ones are learned over the link.
     pub addresses: Vec<SocketAddr>,
-    /// What people of each city may ask in the other one.
+    /// The queries that users of each city may send to the other.
     pub questions: BTreeSet<Question>,
-    /// Answers are about projects whose data is no more sensitive than this.
+    /// Responses cover only projects whose data is no more sensitive than this class.
     pub data: DataClass,
-    /// So many are answered by each server.
+    /// Rate limit for queries, per server.
     pub questions_a_minute: u32,
     pub until: Timestamp,
-    /// By this city; the other one may have suspended it, too.
+    /// Suspended by this city. The other city may have suspended the treaty too.
     pub is_suspended: bool,
     /// The text that both cities signed.
     pub document: String,
-    /// The other city has shown a successor of `authority`.
+    /// The other city has presented a new CA that succeeds `authority`.
     #[serde(default, with = "crate::Since::<4>")]
     pub has_new_authority: bool,
 }
 
 impl Treaty {
-    /// Whether anything is answered or asked under it now.
+    /// Whether queries are currently sent and answered under the treaty.
     pub fn is_in_force(&self, now: Timestamp) -> bool {
         !self.is_suspended && now < self.until
     }

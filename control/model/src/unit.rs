@@ -20,18 +20,18 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Unit {
     Vm(VmId),
-    /// A copy of a volume's data.
+    /// A replica of a volume's data.
     Replica(ResourceId),
-    /// The process that writes to a volume. There is one at most, whatever happens.
+    /// The process that writes to a volume. There is never more than one.
     Head(ResourceId),
-    /// One of those who keep a database.
+    /// A member of a database.
     Member(ResourceId),
     /// A sandbox of an application.
     Instance(InstanceKey),
 }
 
 impl Unit {
-    /// What events and problems of it are about.
+    /// The subject of this unit's events and problems.
     pub fn subject(self) -> Subject {
         match self {
             Self::Vm(vm) => Subject::Vm(vm),
@@ -59,14 +59,14 @@ impl fmt::Display for Unit {
 pub struct Eviction {
     pub unit: Unit,
     pub node: NodeId,
-    /// Everything up to and including this epoch is to go.
+    /// Everything up to and including this epoch must be removed.
     pub epoch: Epoch,
-    /// Still taken on the node until it confirms.
+    /// Resources that stay allocated on the node until it confirms the removal.
     pub takes: Resources,
-    /// On which added disk; none: on its system disk.
+    /// The added disk that holds the unit; `None` for the node's system disk.
     pub disk: Option<DiskId>,
     pub since: Timestamp,
-    /// What a live migration has left behind. It cannot run, so nothing waits for its removal.
+    /// The unit is a leftover of a live migration. It cannot run, so nothing waits for its removal.
     #[serde(default, with = "crate::Since::<3>")]
     pub is_inert: bool,
 }
@@ -78,7 +78,7 @@ impl From<VmId> for Unit {
 }
 
 impl Eviction {
-    /// The VM, if it is one that is to go.
+    /// The evicted VM, if the unit is a VM.
     pub fn vm(&self) -> Option<VmId> {
         match self.unit {
             Unit::Vm(vm) => Some(vm),

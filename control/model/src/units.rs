@@ -12,17 +12,18 @@ impl Timestamp {
         Self(self.0.saturating_add(ms))
     }
 
-    /// Milliseconds from `earlier` to here; 0 when `earlier` is later.
+    /// Milliseconds from `earlier` to this time; 0 if `earlier` is later.
     pub fn since_ms(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// The Raft index that granted a placement. Whoever holds something for its owner refuses a lower one.
+/// The Raft index that granted a placement. A component that holds something for its owner refuses a lower
+/// epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
-/// An amount of what a node offers and a sandbox takes.
+/// An amount of the resources that a node offers and a sandbox uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Resources {
     pub vcpus: u64,
@@ -39,7 +40,7 @@ impl Resources {
         }
     }
 
-    /// What is left after taking `other`; a part that does not suffice becomes 0.
+    /// Subtracts `other`; each component saturates at 0.
     pub fn minus(self, other: Self) -> Self {
         Self {
             vcpus: self.vcpus.saturating_sub(other.vcpus),
@@ -48,7 +49,7 @@ impl Resources {
         }
     }
 
-    /// The smaller of each part.
+    /// The component-wise minimum.
     pub fn at_most(self, other: Self) -> Self {
         Self {
             vcpus: self.vcpus.min(other.vcpus),
@@ -57,14 +58,14 @@ impl Resources {
         }
     }
 
-    /// Whether every part of `self` suffices for `other`.
+    /// Whether every component of `self` is at least that of `other`.
     pub fn holds(self, other: Self) -> bool {
         self.vcpus >= other.vcpus && self.memory_mib >= other.memory_mib && self.disk_mib >= other.disk_mib
     }
 }
 
-/// How much may be promised beyond what is there, in percent of the physical amount (100 = no more
-/// than there is). Range 100 to 3200. Memory defaults to 100: a guest that is short of memory is killed.
+/// How much may be allocated, in percent of the physical amount (100 = no overcommit). Range 100 to 3200.
+/// Memory defaults to 100, because a guest that is short of memory is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overcommit {
     pub vcpus_percent: u32,
@@ -82,7 +83,7 @@ impl Overcommit {
     /// The smallest and the largest ratio that may be set, in percent.
     pub const PERCENT_RANGE: std::ops::RangeInclusive<u32> = 100..=3200;
 
-    /// What may be promised of `physical`.
+    /// The resources that may be allocated on a node with `physical` resources.
     pub fn of(self, physical: Resources) -> Resources {
         let scale = |amount: u64, percent: u32| amount.saturating_mul(u64::from(percent)) / 100;
         Resources {

@@ -19,16 +19,16 @@ use crate::{
     residency::DataClass,
 };
 
-/// The shortest interval, and so the shortest retention.
+/// Minimum backup interval, and therefore also the minimum retention.
 pub const EVERY_S_MIN: u64 = 10;
-/// Ten years: a mistake in the retention cannot be taken back.
+/// Maximum retention, ten years, because a mistake in the retention cannot be undone.
 pub const KEEP_S_MAX: u64 = 3650 * 24 * 3600;
-/// A run names this many failures, and counts the others.
+/// Maximum number of failures that a run lists individually. Further failures are only counted.
 pub const FAILURES_MAX: usize = 20;
-/// A failed run is repeated after this, unless the interval is shorter.
+/// Delay before a failed run is repeated, unless the interval is shorter.
 const RETRY_MS: u64 = 30 * 60 * 1000;
 
-/// What an administrator chooses.
+/// The vault settings that an administrator chooses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VaultSettings {
     pub every_s: u64,
@@ -55,7 +55,7 @@ pub struct Vault {
 pub struct RestoreRequest {
     /// The index of the request in the log.
     pub index: u64,
-    /// Only backups that the partner had stored by then; none: the newest.
+    /// Use only backups that the partner had stored by this time; `None` for the newest.
     pub to: Option<Timestamp>,
 }
 
@@ -66,7 +66,7 @@ pub struct VaultRun {
     pub ended_at: Timestamp,
     /// Volumes, databases and states that were saved or restored.
     pub objects: u64,
-    /// What went over the link.
+    /// Bytes transferred over the link.
     pub bytes: u64,
     pub failed: u64,
     pub failures: Vec<VaultFailure>,
@@ -74,7 +74,7 @@ pub struct VaultRun {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VaultFailure {
-    /// None: the whole run.
+    /// The object that failed; `None` if the entire run failed.
     pub subject: Option<Subject>,
     pub why: String,
 }
@@ -82,7 +82,7 @@ pub struct VaultFailure {
 /// A partner city's backups in this city.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostedVault {
-    /// The only city that may use it. A city that was restored has another id.
+    /// The only city that may use the vault. A city that was restored has another id.
     pub city: CityId,
     pub node: NodeId,
     pub quota_bytes: u64,
@@ -99,9 +99,9 @@ pub struct ChangeVault {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultChange {
-    /// Also requests a backup.
+    /// Changes the settings, and also requests a backup.
     Set(VaultSettings),
-    /// The stored backups stay, and stay listed.
+    /// Removes the vault. The stored backups stay, and stay listed.
     Remove,
     BackUp,
     /// Restores every lost volume and database.
@@ -125,7 +125,7 @@ pub struct VaultVolume {
     pub partner: Name,
     pub record: protocol::Record,
     pub size_bytes: u64,
-    /// Without holes.
+    /// Size excluding holes.
     pub data_bytes: u64,
 }
 
@@ -139,17 +139,18 @@ pub struct ReportVault {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultReport {
-    /// Lists volumes, databases or the settings of projects before they are sent. Refused unless all of them may go.
+    /// Lists volumes, databases or projects' settings before they are sent to the partner. Refused unless all
+    /// of them may be sent there.
     Sending {
         subjects: Vec<Subject>,
         until: Timestamp,
     },
-    /// `request`: the one that was open when the run started.
+    /// A backup has ended. `request` is the request that was open when the run started.
     BackedUp {
         request: Option<u64>,
         run: VaultRun,
     },
-    /// The partner has nothing whose retention ended before this.
+    /// The partner has removed all backups whose retention ended before this time.
     Removed {
         before: Timestamp,
     },
@@ -175,7 +176,8 @@ impl VaultSettings {
         Self { every_s: target.every_s, keep_s, classes: target.classes.clone() }
     }
 
-    /// A target's settings with these, within its limits. The vault requests the runs of a shorter interval itself.
+    /// Applies these settings to a backup target's, within the target's limits. If the interval is shorter
+    /// than a target allows, the vault requests the additional runs itself.
     pub fn applied_to(&self, base: &TargetSettings) -> TargetSettings {
         let days = u16::try_from(self.keep_s.div_ceil(DAY_MS / 1000)).unwrap_or(u16::MAX);
         let is_unchanged = self.keep_s == Self::of_target(base).keep_s;
@@ -202,7 +204,8 @@ impl Vault {
         self.backup_request.is_some() || self.last_backup.as_ref().is_none_or(is_due)
     }
 
-    /// Whether a whole backup is missing. The one that is due may take a full interval, or an hour.
+    /// Whether a complete backup is overdue. A backup that is due is allowed a full interval, or an hour, to
+    /// finish.
     pub fn is_overdue(&self, now: Timestamp) -> bool {
         let every_ms = self.settings.every_s * 1000;
         now.since_ms(self.complete_at.unwrap_or(self.added_at)) > every_ms + every_ms.max(2 * RETRY_MS)

@@ -29,36 +29,36 @@ use crate::{
 
 /// The largest cloud-init user data, as in OpenStack and EC2 (before base64).
 pub const USER_DATA_BYTES_MAX: usize = 64 << 10;
-/// The most keys in one VM's `authorized_keys`.
+/// Maximum number of keys in one VM's `authorized_keys`.
 pub const SSH_KEYS_MAX: usize = 20;
 /// The attribute among a VM's annotations that holds the password which its guest has posted, encrypted with its SSH key.
 pub const PASSWORD_ATTRIBUTE: &str = "password";
 
-/// What was asked for.
+/// The requested configuration of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmSpec {
     pub name: Name,
     pub project: ProjectId,
-    /// Name of the flavor at creation, or when the VM was resized; its numbers are copied, so a later change of it changes
-    /// nothing.
+    /// Name of the flavor at creation, or at the last resize. Its numbers are copied, so a later change of
+    /// the flavor has no effect.
     pub flavor: Name,
-    /// A guest that was resized while it ran has less or more until it starts again.
+    /// The requested size. A guest that was resized while running keeps its old size until it starts again.
     pub resources: Resources,
-    /// Nil with a blank disk: see [`Self::base_image`].
+    /// Nil for a blank disk; see [`Self::base_image`].
     pub image: ImageId,
     /// Lines for `authorized_keys`, copied from the keypairs.
     pub ssh_keys: Vec<String>,
     /// cloud-init user data, at most [`USER_DATA_BYTES_MAX`].
     pub user_data: Vec<u8>,
-    /// Hardware address of its network card; locally administered, unique in the city.
+    /// MAC address of the VM's NIC; locally administered, and unique in the city.
     pub mac: [u8; 6],
-    /// Only in this zone.
+    /// Restricts placement to this zone.
     pub zone: Option<Name>,
     /// No two VMs of one project and group share a node.
     pub anti_affinity: Option<Name>,
     pub restart: RestartPolicy,
     pub power: Power,
-    /// How many reboots were asked for so far.
+    /// Number of reboots requested so far.
     pub reboots: u64,
     /// All VMs of one project and group share a node.
     #[serde(default, with = "Since::<3>")]
@@ -67,7 +67,7 @@ pub struct VmSpec {
     pub setup: GuestSetup,
     #[serde(default, with = "Since::<3>")]
     pub hardware: Hardware,
-    /// Its disk began empty, and not as an image.
+    /// The VM's disk started empty, and not from an image.
     #[serde(default, with = "Since::<3>")]
     pub has_blank_disk: bool,
 }
@@ -112,17 +112,17 @@ impl VmSpec {
         }
     }
 
-    /// The image that its disk began as.
+    /// The image that the VM's disk was created from.
     pub fn base_image(&self) -> Option<ImageId> {
         (!self.has_blank_disk).then_some(self.image)
     }
 
-    /// The images that have to exist as long as it has this spec.
+    /// The images that have to exist as long as the VM has this spec.
     pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
         self.base_image().into_iter().chain(self.hardware.cd_drive.image())
     }
 
-    /// The name of its group with this policy.
+    /// The name of the VM's group that has this policy.
     pub fn group(&self, policy: GroupPolicy) -> Option<&Name> {
         match policy {
             GroupPolicy::Affinity => self.affinity.as_ref(),
@@ -143,44 +143,44 @@ pub enum VmPhase {
     Deleting,
 }
 
-/// What was seen.
+/// The observed state of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmStatus {
     pub phase: VmPhase,
     /// When the phase began.
     pub since: Timestamp,
-    /// Generation of the spec that the node had carried out when it last reported.
+    /// Generation of the spec that the node had applied when it last reported.
     pub observed_generation: u64,
-    /// What stands in the way, for people.
+    /// Human-readable description of what blocks the VM.
     pub message: Option<String>,
-    /// Crashes and failed starts since it last ran for a while.
+    /// Number of crashes and failed starts since the VM last ran for a while.
     pub failures: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vm {
     pub id: VmId,
-    /// Shared: the state's maps copy whole leaves of VMs while a reader holds a snapshot, and a spec may
-    /// carry 64 KiB of user data.
+    /// Shared, because the state's maps copy entire leaves of VMs while a reader holds a snapshot, and a spec
+    /// may carry 64 KiB of user data.
     #[serde(with = "shared")]
     pub spec: Arc<VmSpec>,
-    /// Raised by every change of the spec that its node has to carry out.
+    /// Incremented by every change of the spec that the VM's node has to apply.
     pub generation: u64,
     pub placement: Option<Placement>,
     pub status: VmStatus,
     pub created_at: Timestamp,
-    /// It cannot be deleted.
+    /// A protected VM cannot be deleted.
     #[serde(default, with = "Since::<3>")]
     pub is_protected: bool,
-    /// It is being deleted, and its disk is to be kept in the [trash](crate::trash).
+    /// The VM is being deleted, and its disk is to be kept in the [trash](crate::trash).
     #[serde(default, with = "Since::<3>")]
     pub goes_to_trash: bool,
     #[serde(default, with = "Since::<3>")]
     pub control: VmControl,
 }
 
-/// An `Arc` is written as what it holds. serde's own `rc` feature would do the same, but turning it on
-/// here and not elsewhere builds serde twice.
+/// Serialises an `Arc` as its contents. serde's own `rc` feature would do the same, but turning it on here
+/// and not elsewhere builds serde twice.
 pub(crate) mod shared {
     use std::sync::Arc;
 
@@ -196,7 +196,7 @@ pub(crate) mod shared {
 }
 
 impl Vm {
-    /// The key that protects the state of its TPM.
+    /// The key that protects the state of the VM's TPM.
     pub fn key_name(&self) -> KeyName {
         KeyName { project: self.spec.project, resource: ResourceId(self.id.0) }
     }
@@ -224,12 +224,12 @@ impl Vm {
         self.placement.map(|placement| placement.node)
     }
 
-    /// Its live migration, until that is handed over or fails.
+    /// The VM's live migration, until it is handed over or fails.
     pub fn migration(&self) -> Option<&Migration> {
         self.control.migration.as_deref().filter(|migration| migration.is_before_handover())
     }
 
-    /// It was handed over to its node, which has not reported the outcome yet.
+    /// Whether the VM was handed over to its node, which has not reported the outcome yet.
     pub fn is_resuming(&self) -> bool {
         self.control.migration.as_ref().is_some_and(|migration| migration.phase == MigrationPhase::Resuming)
     }

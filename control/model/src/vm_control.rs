@@ -26,18 +26,19 @@ pub struct VmControl {
     pub resize: Option<Box<PendingResize>>,
     /// When the VM was first reported as running.
     pub launched_at: Option<Timestamp>,
-    /// The positions of its further volumes before the last change of a volume. Read them with `State::disk_slots`.
+    /// The positions of the VM's additional volumes before the last change of a volume. Read them with
+    /// `State::disk_slots`.
     pub disk_slots: Vec<Option<ResourceId>>,
-    /// A port was taken from it. If that was its last one, it gets no other network card in its place.
+    /// A port was removed from the VM. If that was its last port, it gets no other NIC in its place.
     pub has_lost_port: bool,
-    /// The generation of the last change of its hardware.
+    /// The generation of the last change of the VM's hardware.
     pub hardware_generation: u64,
     pub stores: FirmwareStores,
-    /// In progress, or the last one.
+    /// The current or most recent migration.
     pub migration: Option<Box<Migration>>,
-    /// What its guest was started with. None: not known, so it cannot move live.
+    /// The CPU that the guest was started with. If unknown, the VM cannot migrate live.
     pub cpu: Option<Box<GuestCpu>>,
-    /// How long the guest has to shut down. None: the city's setting.
+    /// How long the guest has to shut down; `None` uses the city's setting.
     #[serde(default, with = "crate::Since::<4>")]
     pub shutdown_timeout_s: Option<u32>,
     /// The guest is powered off without a shutdown. The next start clears this flag.
@@ -59,7 +60,8 @@ pub enum VmTask {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingResize {
     pub previous: VmSize,
-    /// A disk cannot shrink, so it gets this size only with the confirmation.
+    /// The new disk size. It takes effect only when the resize is confirmed, because a disk cannot shrink on
+    /// a revert.
     pub disk_mib: u64,
 }
 
@@ -71,7 +73,7 @@ pub enum VmAction {
     HardReboot,
     Lock,
     Unlock,
-    /// Replaces the contents of its disk with this image. Ports and other volumes stay.
+    /// Replaces the contents of the VM's disk with this image. Ports and other volumes stay.
     Rebuild(ImageId, GuestSetup),
     /// Restarts a running guest with this size, and records the previous one.
     Resize(VmSize),
@@ -84,7 +86,7 @@ pub enum VmAction {
     SetUp(GuestSetup),
     /// Stops the VM without a shutdown, also while a shutdown is in progress.
     PowerOff,
-    /// In seconds. None: the city's setting.
+    /// Sets the timeout in seconds; `None` uses the city's setting.
     SetShutdownTimeout(Option<u32>),
     /// Replaces the UEFI variables and TPM state of a guest that is off. A store without contents is reset.
     RestoreFirmware(Box<FirmwareStores>),

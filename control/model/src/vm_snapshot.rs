@@ -8,7 +8,7 @@ use crate::{Name, ResourceId, Timestamp, VmId};
 /// What a guest finds when it starts from a snapshot or a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotConsistency {
-    /// The disks as after a power cut.
+    /// The disks are in the same state as after a power cut.
     Crash,
     /// The guest's agent had flushed and frozen its file systems.
     FileSystem,
@@ -16,11 +16,12 @@ pub enum SnapshotConsistency {
     Stopped,
 }
 
-/// Makes an image a part of a snapshot. A snapshot has no record of its own: it exists as long as one of its images does.
+/// Marks an image as one disk of a VM snapshot. The snapshot has no record of its own: it exists as long as
+/// one of its images does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotPart {
     pub vm: VmId,
-    /// Unique among the snapshots of the VM.
+    /// The snapshot's name, unique among the snapshots of the VM.
     pub name: Name,
     pub taken_at: Timestamp,
     pub consistency: SnapshotConsistency,
@@ -33,7 +34,8 @@ pub struct SnapshotPart {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceVolume {
     pub id: ResourceId,
-    /// At that time. If the volume is no longer attached, the VM's volume of this name replaces it.
+    /// The volume's name at the time of the snapshot. If the volume is no longer attached, the VM's volume of
+    /// this name replaces it.
     pub name: Name,
     /// If the volume is no longer attached, the VM's boot volume replaces it, whatever its name.
     pub is_root: bool,

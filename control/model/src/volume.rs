@@ -22,34 +22,34 @@ use crate::{
     volume_snapshot::{Revert, RevertFault, VolumeSnapshot},
 };
 
-/// The most replicas: a fourth would cost every write more than it could ever save.
+/// Maximum number of replicas. A fourth would slow every write for too little gain in durability.
 pub const REPLICAS_MAX: u8 = 3;
-/// What a volume has unless its owner says otherwise.
+/// Default number of replicas of a volume.
 pub const REPLICAS: u8 = 2;
-/// In MiB: 64 TiB. The map of what a replica lacks then takes 128 MiB.
+/// Maximum volume size, 64 TiB. At this size the map of a replica's missing data takes 128 MiB.
 pub const SIZE_MIB_MAX: u64 = 64 << 20;
 
-/// What is asked for.
+/// The spec of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     pub size_mib: u64,
-    /// On so many nodes, as soon as there are as many.
+    /// Desired number of replicas, reached as soon as there are that many nodes.
     pub replicas: u8,
-    /// What it begins as; none: zeros.
+    /// Image with the initial contents; if `None`, the volume starts as zeros.
     pub image: Option<ImageId>,
     pub vm: Option<VmId>,
-    /// Its VM boots from it.
+    /// The volume's VM boots from it.
     pub is_root: bool,
-    /// How often it was reverted to the image that it already began as.
+    /// How often the volume was reverted to the image that it was already based on.
     #[serde(default, with = "Since::<3>")]
     pub reverts: u64,
-    /// It holds a file system that the platform serves by NFS.
+    /// Set if the volume holds a file system that the platform serves by NFS.
     #[serde(default, with = "Since::<3>")]
     pub share: Option<Share>,
-    /// Its replicas are to be encrypted with a key of its project. It cannot be taken back.
+    /// The replicas are to be encrypted with a key of the volume's project. This cannot be undone.
     #[serde(default, with = "Since::<3>")]
     pub is_encrypted: bool,
-    /// How often a check of its replicas was requested.
+    /// How often a check of the volume's replicas was requested.
     #[serde(default, with = "Since::<3>")]
     pub checks: u64,
     #[serde(default, with = "Since::<3>")]
@@ -70,17 +70,18 @@ pub enum Flattening {
     Done,
 }
 
-/// What a volume's head lets its guest do in a second, reads and writes together. 0: no limit.
+/// Per-second limits that a volume's head imposes on its guest, for reads and writes together. 0 means no
+/// limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IoLimits {
     pub iops: u32,
     pub mib_per_s: u32,
 }
 
-/// Where VMs mount a share. Both are decided in `apply`.
+/// Where VMs mount a share. Both fields are assigned in `apply`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
-    /// None asked for: the project's own.
+    /// Defaults to the project's own network.
     pub network: Option<ResourceId>,
     pub address: Option<Ipv4Addr>,
 }
@@ -103,7 +104,7 @@ impl Volume {
         }
     }
 
-    /// The image that its replicas may need, unless it was [restored](VolumeStatus::restored_mib).
+    /// The image that the volume's replicas may need, unless it was [restored](VolumeStatus::restored_mib).
     pub fn base_image(&self) -> Option<ImageId> {
         self.image.filter(|_| self.flattening != Flattening::Done)
     }
@@ -114,27 +115,29 @@ impl Volume {
     }
 }
 
-/// Where a volume is.
+/// Placement and replication status of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeStatus {
     pub replicas: BTreeMap<NodeId, Replica>,
     pub head: Option<Placement>,
-    /// Of the newest head that there ever was.
+    /// Highest epoch that a head of this volume has ever had.
     pub epoch: Epoch,
-    /// Index of the last change of who is in sync. What a head says is valid for the revision that it acts on.
+    /// Index of the last change to the set of in-sync replicas. A head's report is valid for the revision
+    /// that it acts on.
     pub revision: u64,
     pub contents: Contents,
     pub began_as: Option<FileDisk>,
-    /// Every replica in sync has stored this mark or a later one.
+    /// Every in-sync replica has stored this flush mark or a later one.
     #[serde(default, with = "Since::<3>")]
     pub mark: Mark,
-    /// The contents when the newest head was granted. None: the state selected the replicas, as release 0.2 does.
+    /// What was known about the replicas' contents when the newest head was granted. `None` if the state
+    /// selected the replicas, as release 0.2 does.
     #[serde(default, with = "Since::<3>")]
     pub opened_as: Option<Contents>,
     /// Replicas in sync that the head does not use, because they may lack acknowledged writes.
     #[serde(default, with = "Since::<3>")]
     pub refused: BTreeSet<NodeId>,
-    /// Of a share or an exported volume: the node that serves it, and has its head.
+    /// For a share or an exported volume: the node that serves it, and has its head.
     #[serde(default, with = "Since::<3>")]
     pub server: Option<NodeId>,
     /// The volume is being restored.
@@ -143,7 +146,7 @@ pub struct VolumeStatus {
     /// The contents come from a backup with this much data, or from a [`Revert`] (0). The replicas do not use the volume's image.
     #[serde(default, with = "Since::<4>")]
     pub restored_mib: Option<u64>,
-    /// The oldest first.
+    /// Snapshots, oldest first.
     #[serde(default, with = "Since::<4>")]
     pub snapshots: Vec<VolumeSnapshot>,
     #[serde(default, with = "Since::<4>")]
@@ -151,7 +154,8 @@ pub struct VolumeStatus {
     /// Why the last revert was cancelled, or keeps failing.
     #[serde(default, with = "Since::<4>")]
     pub revert_fault: Option<RevertFault>,
-    /// The image that has stayed under the replicas since another one was written over it.
+    /// The volume's former image, which remains the replicas' base after another image was written over the
+    /// volume.
     #[serde(default, with = "Since::<4>")]
     pub former_image: Option<ImageId>,
 }
@@ -190,7 +194,7 @@ impl VolumeStatus {
         self.snapshots.iter().any(|it| it.image().is_some() && it.holders.iter().eq([&node]))
     }
 
-    /// It was written to, and no server has a copy.
+    /// Whether the volume was written to and no server has a replica.
     pub fn is_lost(&self) -> bool {
         self.replicas.is_empty() && self.contents != Contents::Untouched
     }
@@ -200,7 +204,7 @@ impl VolumeStatus {
         self.replicas.iter().filter(|(_, replica)| replica.is_in_sync).map(|(node, _)| *node)
     }
 
-    /// Whether the node's replica is in sync, and neither its node nor the head has found it wanting.
+    /// Whether the node's replica is in sync, and neither its node nor the head has found a fault in it.
     pub fn is_current(&self, node: NodeId) -> bool {
         let is_sound = |replica: &Replica| replica.is_in_sync && replica.defect.is_none();
         self.replicas.get(&node).is_some_and(is_sound) && !self.refused.contains(&node)
@@ -211,7 +215,8 @@ impl VolumeStatus {
         self.in_sync().filter(|node| self.replicas[node].storage.damaged_blocks > 0)
     }
 
-    /// The least that a replica in sync must prove. After a head of release 0.2 has closed, that is the file's existence.
+    /// The minimum flush mark that an in-sync replica must prove. Heads of release 0.2 write no marks, so
+    /// after such a head has closed, the file only has to exist.
     pub fn required_mark(&self) -> Mark {
         let was_closed = self.contents == Contents::Equal && self.epoch > Epoch(0);
         if was_closed { self.mark.max(Mark::UNMARKED) } else { self.mark }
@@ -227,9 +232,9 @@ pub struct Mark {
 }
 
 impl Mark {
-    /// Of a file that was just created.
+    /// The mark of a newly created file.
     pub const EMPTY: Self = Self { epoch: Epoch(0), flush: 0 };
-    /// Of a file that release 0.2 created.
+    /// The mark of a file that release 0.2 created.
     pub const UNMARKED: Self = Self { epoch: Epoch(0), flush: 1 };
 
     /// The last mark of a head that closed gracefully.
@@ -237,8 +242,8 @@ impl Mark {
         Self { epoch, flush: u64::MAX }
     }
 
-    /// Whether a replica with this mark holds what `required` stands for. Heads of release 0.2 write without marking, so
-    /// only a real mark can be required.
+    /// Whether a replica with this mark has all writes up to `required`. Heads of release 0.2 write without
+    /// marking, so only a real mark can be required.
     pub fn covers(self, required: Self) -> bool {
         required.epoch == Epoch(0) || self >= required
     }
@@ -250,9 +255,9 @@ pub enum Defect {
     Missing,
     Truncated,
     Outdated,
-    /// Another program wrote to it, or its image was truncated under the storage daemon.
+    /// Another program wrote to the file, or its image was truncated under the storage daemon.
     Overwritten,
-    /// Its header or its region table does not match its checksum.
+    /// The file's header or region table does not match its checksum.
     Corrupt,
 }
 
@@ -268,29 +273,32 @@ impl std::fmt::Display for Defect {
     }
 }
 
-/// The file that a VM of the first [level](crate::Level) had on its server before its disk became a volume.
+/// The local disk file that a VM had at the first format [level](crate::Level), before its disk became a
+/// volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileDisk {
     pub vm: VmId,
-    /// The grant by which the VM was on that server.
+    /// The epoch of the VM's placement on that server.
     pub epoch: Epoch,
-    /// The grant of the replica that the file became.
+    /// The epoch of the replica that the file became.
     pub replica: Epoch,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// The grant by which it is on its node.
+    /// The epoch of the replica's placement.
     pub epoch: Epoch,
-    /// Where on the node; none: on its system disk.
+    /// The replica's disk; `None` for the node's system disk.
     pub disk: Option<DiskId>,
     pub is_in_sync: bool,
-    /// Since when it is in sync, or is not.
+    /// When the replica last became in sync or stale.
     pub since: Timestamp,
-    /// What its node found wrong with a replica in sync. It becomes stale once a head has verified another replica.
+    /// The defect that the node found in an in-sync replica. The replica becomes stale once a head has
+    /// verified another one.
     #[serde(default, with = "Since::<3>")]
     pub defect: Option<Defect>,
-    /// The index at which an administrator accepted it, whatever it lacks. Cleared when a head has marked the volume again.
+    /// The Raft index at which an administrator accepted the replica despite any missing data. Cleared when a
+    /// head has stored a new flush mark.
     #[serde(default, with = "Since::<3>")]
     pub accepted: Option<u64>,
     #[serde(default, with = "Since::<3>")]
@@ -300,49 +308,49 @@ pub struct Replica {
 /// How a replica's file is stored. A replica is only ever converted to a later variant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ReplicaFormat {
-    /// Of release 0.2, without checksums.
+    /// The format of release 0.2, without checksums.
     #[default]
     Qcow2,
     /// The platform's own format, with a checksum for each block.
     Plain,
-    /// The same, and encrypted.
+    /// The platform's own format with encryption.
     Encrypted,
 }
 
 /// What a node has reported about the file of its replica. Blocks have 4 KiB.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStorage {
-    /// None: the node has not reported yet.
+    /// `None` if the node has not reported yet.
     pub format: Option<ReplicaFormat>,
     /// Blocks that do not match their checksums. They are never read, and a head repairs them from another replica.
     pub damaged_blocks: u64,
-    /// Since the file was created.
+    /// Blocks repaired since the file was created.
     pub repaired_blocks: u64,
     /// The newest of the volume's [checks](Volume::checks) that is complete.
     pub checked: u64,
-    /// The file is in the platform's format, and has no image under it.
+    /// The file is in the platform's format, and does not depend on a base image.
     pub is_standalone: bool,
 }
 
-/// What is known of the bytes of those replicas that are in sync.
+/// What is known about the contents of the in-sync replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Contents {
-    /// Nobody has written yet: a new replica is as good as the others.
+    /// The volume was never written to, so a new replica is as good as the others.
     Untouched,
-    /// The last head ended in order: they are equal.
+    /// The last head shut down cleanly, so the replicas are identical.
     Equal,
-    /// There is a head, or the last one was lost: they may differ in writes that the guest was not told of.
+    /// A head exists, or the last one was lost, so the replicas may differ in unacknowledged writes.
     MayDiffer,
 }
 
-/// How a new VM's disk is kept.
+/// How a new VM's disk is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VmDisk {
-    /// A file of its server, lost with it.
+    /// A file on the VM's server, lost with that server.
     Ephemeral,
-    /// A volume of its own, which goes with the VM.
+    /// A dedicated volume, which is deleted with the VM.
     Volume { replicas: u8 },
-    /// A volume that exists already. It must have begun as the VM's image.
+    /// An existing volume. It must have been created from the VM's image.
     Existing(AttachedVolume),
 }
 
@@ -350,13 +358,15 @@ pub enum VmDisk {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttachedVolume {
     pub id: ResourceId,
-    /// If it is still attached then.
+    /// The volume is deleted with the VM if it is still attached then.
     pub is_deleted_with_vm: bool,
 }
 
-/// Where a share's server takes NFS, in its network namespace. The mount protocol of NFS 3 is at the next port.
+/// The NFS port of a share's server, in its network namespace. The mount protocol of NFS 3 is at the next
+/// port.
 pub const NFS_PORT: u16 = 2049;
-/// Where the nodes' clients take turns to append to a file, in the same namespace. VMs do not reach it.
+/// The port of the lock service, in the same namespace, with which the nodes' NFS clients serialise appends
+/// to a file. VMs cannot reach it.
 pub const APPEND_LOCK_PORT: u16 = NFS_PORT + 2;
 
 /// The name of the network namespace of a share's server.

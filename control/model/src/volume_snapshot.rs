@@ -11,30 +11,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, ImageId, NodeId, ResourceId, Timestamp, database::BACKUP_RETENTION_MS};
 
-/// Bounds a volume's status, and the transfers to a new replica.
+/// Maximum number of snapshots. It bounds a volume's status, and the transfers to a new replica.
 pub const SNAPSHOTS_MAX: usize = 32;
 /// An application keeps the snapshots of this many releases.
 pub const RELEASE_SNAPSHOTS_MAX: usize = 3;
 /// A volume keeps the snapshots of this many exports.
 pub const EXPORT_SNAPSHOTS_MAX: usize = 2;
-/// Terabytes take days on a slow link.
+/// Lifetime of an export's snapshot. Terabytes take days on a slow link.
 const EXPORT_MS_MAX: u64 = 7 * 24 * 3_600_000;
-/// Outlasts the syncs of a share.
+/// Lifetime of a snapshot that no image has claimed, long enough to outlast the syncs of a share.
 const UNCLAIMED_MS_MAX: u64 = 15 * 60_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSnapshot {
-    /// Names the instant in the replicas. Each attempt has its own, and no image has this id.
+    /// Identifies the snapshot in the replicas. Each attempt gets a new id, and no image has this id.
     pub id: ImageId,
     pub owner: SnapshotOwner,
     pub at: Timestamp,
-    /// False while it is being taken, and after a failure.
+    /// False while the snapshot is being taken, and after a failure.
     pub is_taken: bool,
-    /// The nodes whose replicas have all of it.
+    /// The nodes whose replicas have the complete snapshot.
     pub holders: BTreeSet<NodeId>,
-    /// It is removed once its image has a copy of the data.
+    /// The snapshot is removed once its image has a copy of the data.
     pub is_leaving: bool,
-    /// The space that it takes in its first holder, to within an eighth.
+    /// The space that the snapshot uses on its first holder, to within an eighth.
     pub saved_mib: u64,
 }
 
@@ -42,7 +42,7 @@ pub struct VolumeSnapshot {
 pub enum SnapshotOwner {
     Unclaimed,
     Image(ImageId),
-    /// An application's files as the release `live` left them to the release `next`.
+    /// An application's files at the switch from the release `live` to the release `next`.
     Release {
         app: ResourceId,
         live: u64,
@@ -62,7 +62,8 @@ impl VolumeSnapshot {
             SnapshotOwner::Unclaimed => now.since_ms(self.at) >= UNCLAIMED_MS_MAX,
             SnapshotOwner::Image(_) => false,
             SnapshotOwner::Export => now.since_ms(self.at) >= EXPORT_MS_MAX,
-            // The application's databases cannot return to an earlier moment.
+            // The snapshot expires with the database backups, because the application's databases can then no
+            // longer be restored to the same moment.
             SnapshotOwner::Release { .. } => now.since_ms(self.at) >= BACKUP_RETENTION_MS,
         }
     }
@@ -70,29 +71,30 @@ impl VolumeSnapshot {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotReport {
-    /// The node is about to take it. Replicas remove the snapshots that the state does not list.
+    /// The node is about to take the snapshot. It is recorded first, because replicas remove snapshots that
+    /// the state does not list.
     Begin(SnapshotOwner),
     /// Ignored if the volume has had a newer head.
     Taken {
         head: Epoch,
         holders: BTreeSet<NodeId>,
     },
-    /// Whether the node's replica of this epoch has it.
+    /// Whether the node's replica of this epoch has the snapshot.
     Held {
         replica: Epoch,
         is_held: bool,
     },
-    /// It has failed or expired. Ignored if an image has claimed it.
+    /// The snapshot has failed or expired. Ignored if an image has claimed it.
     Discard,
-    /// This head has written and flushed all differences.
+    /// The revert is complete: this head has written and flushed all differing blocks.
     Reverted {
         head: Epoch,
     },
-    /// The revert can read its snapshot, and has the space.
+    /// The revert has passed its check: its snapshot is readable, and there is enough space.
     RevertChecked {
         head: Epoch,
     },
-    /// It cancels a revert that is not checked. Any other is repeated.
+    /// Cancels a revert that is not checked yet. A checked revert is retried.
     RevertFailed {
         head: Epoch,
         fault: RevertFault,
@@ -102,16 +104,19 @@ pub enum SnapshotReport {
     },
 }
 
-/// The node of a volume's head replaces the volume's contents. Nothing else uses the volume meanwhile.
+/// A revert in progress: the node of the volume's head replaces the volume's contents with a snapshot or an
+/// image. Nothing else uses the volume meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revert {
     /// A [snapshot](VolumeSnapshot::id), or an image.
     pub id: ImageId,
-    /// The volume that has the snapshot. None: `id` is an image with a file.
+    /// The volume that has the snapshot; `None` if `id` is an image with a file.
     pub of: Option<ResourceId>,
-    /// The index of its command. The reverts of one command write only when all of them are checked.
+    /// The Raft index of the revert's command. If a command reverts several volumes, none is written until
+    /// all of them have passed their check.
     pub group: u64,
-    /// Also set from the start if the volume has no contents to return to.
+    /// The revert has passed its check, and may write. Set from the start if the volume has no contents to
+    /// return to.
     pub is_checked: bool,
     /// The replicas started empty, so zeros need not be written.
     pub is_blank: bool,

@@ -47,29 +47,30 @@ use crate::{
 pub const DRAIN_MS: u64 = 10_000;
 /// The router holds a persistent application's requests meanwhile, and its node lets those in progress finish.
 const PERSISTENT_DRAIN_MS: u64 = 250;
-/// Its node has restarted the process for so long, to no avail.
+/// How long a node may restart an instance's process without success.
 const UNHEALTHY_MS: u64 = 120_000;
-/// The same when the cause is probably a slow database or share.
+/// Time after which an unhealthy instance is replaced if the cause is probably a slow database or share.
 const COMMON_FAULT_MS: u64 = 15 * MINUTE_MS;
-/// Beyond the health check's timeout: for fetching and unpacking a release.
+/// Time allowed for fetching and unpacking a release, in addition to the health check's timeout.
 const FETCH_MS: u64 = 10 * MINUTE_MS;
-/// Only for an endless loop: the node ends a build that is idle, and a new push replaces it.
+/// Time limit of a build. It only guards against endless loops, because the node ends an idle build and a new
+/// push replaces a running one.
 const BUILD_MS: u64 = 6 * 60 * MINUTE_MS;
-/// A release command cannot be cancelled, and all later releases wait for it.
+/// Timeout of a release command. It cannot be cancelled, and all later releases wait for it.
 const RELEASE_MS: u64 = 60 * MINUTE_MS;
-/// A task may run this long, and wait as long for a node.
+/// Maximum run time of a task, and also its maximum wait for a node.
 const TASK_MS: u64 = 24 * 60 * MINUTE_MS;
 /// The pause before a failed instance is replaced.
 const RETRY: Backoff = Backoff::from_millis(2_000, 5 * MINUTE_MS);
 /// The first failures often have a passing cause, such as a full disk, so their pauses stay short.
 const EARLY_FAILURES: u32 = 24;
 const EARLY_RETRY: Backoff = Backoff::from_millis(2_000, 16_000);
-/// For so long the load must have been high before an instance is added, and low before one is removed.
+/// How long the load must have been high before an instance is added, and low before one is removed.
 pub const SCALE_UP_MS: u64 = 30_000;
 pub const SCALE_DOWN_MS: u64 = 5 * MINUTE_MS;
-/// A run that was due while there was no leader is made up for within this time.
+/// How late a cron run may still start if it was due while there was no leader.
 const CRON_LATE_MS: u64 = 5 * MINUTE_MS;
-/// The message of a release that found no node names so many. `scpctl app explain` lists all.
+/// Maximum number of causes in the message of a release that found no node. `scpctl app explain` lists all.
 const CAUSES_MAX: usize = 5;
 
 pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
@@ -86,7 +87,7 @@ pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) ->
     steps.chain(overdue).chain(archives::unused_archives(round)).take(room).collect()
 }
 
-/// One more instance of a release.
+/// An additional instance of a release.
 #[derive(Clone, Copy)]
 pub(crate) struct NewInstance<'a> {
     app: AppRecord<'a>,
@@ -195,7 +196,7 @@ impl<'a> Plan<'_, 'a> {
         })
     }
 
-    /// Instances that have drained or failed, and those that no release needs any more.
+    /// Removes instances that have drained or failed, and those that no release needs any more.
     fn clear_away(&self) -> Option<AppStep> {
         let status = self.app.status;
         let failures = status.failures.as_ref().map_or(0, |failures| failures.count);
@@ -217,7 +218,7 @@ impl<'a> Plan<'_, 'a> {
                 (Job::Build | Job::Stage, _) => {
                     (!is_current || self.must_leave(epoch, instance)).then_some(AppStep::Remove(epoch))
                 }
-                // They end by themselves: half a migration is worse than a whole one.
+                // Let these jobs finish, because interrupting a schema migration is worse than completing it.
                 (Job::Release | Job::Task(_), _) => None,
             }
         })
@@ -228,7 +229,7 @@ impl<'a> Plan<'_, 'a> {
         self.round.state.nodes.get(&instance.node).is_some_and(|node| self.round.must_leave(unit, node))
     }
 
-    /// The best node for it.
+    /// Returns the best node for a new instance.
     fn node_for(&self, board: &Board<'a>, new: NewInstance<'a>) -> Option<NodeId> {
         let slots = board.slots.iter().filter(|slot| !self.round.is_suspected(slot.node.id));
         let share = local_share_of(new.template, new.job);
@@ -278,7 +279,7 @@ impl<'a> Plan<'_, 'a> {
         self.place(board, number, job).or_else(|| self.fail_if_overdue(board, number, job))
     }
 
-    /// For a release that no node can take now. The time in which the city had no leader does not count.
+    /// Fails a release that no node has been able to take for too long. Time without a leader does not count.
     fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
         let (state, release) = (self.round.state, self.app.status.releases.get(&number)?);
         if self.instances().any(|(_, it)| it.release == number)
@@ -337,7 +338,7 @@ impl<'a> Plan<'_, 'a> {
         if !new.is_empty() || is_making_room {
             return None;
         }
-        // No node has room: an old instance gives way, if that is enough and another one serves.
+        // No node has capacity. Remove an old instance, if that frees enough and another one is serving.
         let wanted = NewInstance::of(self.app, number, Job::Web(0))?;
         let makes_room = |(_, instance): &&Placed<'a>| {
             let others = self.serving(&old) - usize::from(self.is_serving(instance));
@@ -351,7 +352,7 @@ impl<'a> Plan<'_, 'a> {
         drain.filter(|_| self.has_data(number)).or_else(|| self.fail_if_overdue(board, number, Job::Web(0)))
     }
 
-    /// A new instance that was healthy and crashes now has failed as much as one that never started.
+    /// Treats a new instance that was healthy and now crashes like one that never started.
     fn relapsed(&self, new: &[Placed<'a>]) -> Option<AppStep> {
         new.iter().find_map(|(epoch, it)| match &it.run {
             InstanceRun::Unhealthy(why) if self.age_ms(it.since) >= UNHEALTHY_MS => {
@@ -361,7 +362,7 @@ impl<'a> Plan<'_, 'a> {
         })
     }
 
-    /// Its instances that their nodes have still to remove.
+    /// The application's instances that their nodes have yet to remove.
     fn evictions(&self) -> impl Iterator<Item = &'a Eviction> + use<'a> {
         let state = self.round.state;
         let unit = |epoch| Unit::Instance(InstanceKey { app: self.app.resource.id, epoch: Epoch(epoch) });
@@ -369,7 +370,7 @@ impl<'a> Plan<'_, 'a> {
         state.derived.evictions_of.range(all).filter_map(|(unit, node)| state.evictions.get(&(*node, *unit)))
     }
 
-    /// Whether one of those nodes is up.
+    /// Whether a node that is up has yet to remove one of the application's evicted instances.
     fn awaits_removal(&self) -> bool {
         self.evictions().any(|it| self.round.state.nodes.get(&it.node).is_some_and(|node| node.is_up()))
     }
@@ -414,7 +415,7 @@ impl<'a> Plan<'_, 'a> {
         let surplus = staying.iter().filter(|_| staying.len() > wanted);
         let surplus =
             surplus.max_by_key(|(epoch, it)| (!self.is_serving(it), on_same_node(it.node), Reverse(*epoch)));
-        // With too many sick ones there would be no room for a replacement.
+        // Too many unhealthy instances would leave no room for a replacement.
         let sick = leaving.iter().find(|(_, it)| !it.is_healthy() && !may_grow);
         let replaced = leaving.first().filter(|_| self.serving(&staying) > 0);
         let keeps_one = |(_, it): &&Placed<'a>| {
@@ -439,13 +440,14 @@ impl<'a> Plan<'_, 'a> {
             && web.iter().any(|(_, it)| it.node != web[0].1.node)
     }
 
-    /// Whether one more instance, and then one less, would spread them better.
+    /// Whether adding an instance and then removing one would spread the instances better.
     fn is_crowded(&self, board: &Board<'a>, release: u64, staying: &[Placed<'a>]) -> bool {
         let Some(new) = NewInstance::of(self.app, release, Job::Web(0)) else { return false };
         let most = staying.iter().map(|(_, it)| new.mates_on(it.node)).max().unwrap_or(0);
         let status = self.app.status;
         let is_steady = staying.len() == usize::from(status.wanted) && self.serving(staying) == staying.len();
-        // After a failure it is not tried again: only the last node is remembered, and two bad ones would take turns.
+        // Do not rebalance after a failure: only the last failed node is remembered, so the instance would
+        // alternate between two bad nodes.
         let is_calm = status.next.is_none() && status.failures.is_none();
         let is_emptier = |node: NodeId| new.mates_on(node) + 1 < most;
         most > 1 && is_steady && is_calm && self.node_for(board, new).is_some_and(is_emptier)

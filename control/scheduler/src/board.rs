@@ -24,13 +24,13 @@ use crate::{
     rank::{ImageDistance, Rank},
 };
 
-/// So many times its nodes a round looks at one before it puts them in order, which takes about as long. Most rounds
-/// place one VM or none.
+/// A round evaluates up to this many times its number of nodes before it sorts them, because sorting costs
+/// about as much. Most rounds place one VM or none, and never sort.
 const LOOKS_PER_NODE: usize = 4;
-/// To see that a node has no room is an eighth of a look.
+/// Number of quick rejections, of nodes without capacity, that cost as much as one full check of a node.
 const GLANCES_PER_LOOK: usize = 8;
 
-/// An anti-affinity group: its name means something within its project only.
+/// An anti-affinity group. Its name is unique only within its project.
 pub(crate) type Group<'a> = (ProjectId, &'a Name);
 
 pub(crate) fn group_of(vm: &Vm) -> Option<Group<'_>> {
@@ -40,11 +40,11 @@ pub(crate) fn group_of(vm: &Vm) -> Option<Group<'_>> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Slot<'a> {
     pub(crate) node: &'a Node,
-    /// What may be promised in all.
+    /// Total resources that may be allocated.
     pub(crate) offered: Resources,
-    /// What is not promised yet.
+    /// Resources that are not allocated yet.
     pub(crate) free: Resources,
-    /// Number of its zone: the same number, the same zone.
+    /// Index of the node's zone. Nodes in the same zone have the same index.
     pub(crate) zone: usize,
 }
 
@@ -66,16 +66,16 @@ impl Slot<'_> {
 #[derive(Debug, Clone)]
 pub(crate) struct Board<'a> {
     state: &'a State,
-    /// In the order of node ids.
+    /// One slot per node, ordered by node id.
     pub(crate) slots: Vec<Slot<'a>>,
     zones: usize,
-    /// Looks at nodes until they are put in order.
+    /// Number of node evaluations that remain before the nodes are sorted into `order`.
     pub(crate) looks_left: usize,
-    /// Made when those are used up.
+    /// The sorted nodes, built when `looks_left` reaches zero.
     order: Option<Order>,
-    /// Of the nodes with a copy, by image: where it is whole, and where it is on its way.
+    /// For each image, the nodes with a complete replica, and those that are fetching one.
     copies: BTreeMap<ImageId, [Order; 2]>,
-    /// VMs that are counted where they are no more.
+    /// VMs that this round treats as removed from the node on which the state still has them.
     lifted: BTreeSet<VmId>,
     /// Members of groups that this round placed.
     bound: BTreeMap<Group<'a>, Vec<(NodeId, &'a Vm)>>,
@@ -83,9 +83,9 @@ pub(crate) struct Board<'a> {
 
 impl<'a> Board<'a> {
     pub(crate) fn new(state: &'a State) -> Self {
-        // By name; there are few of them, and each node asks.
+        // Zones by name. There are few zones, and every node needs a lookup.
         let mut zones: Vec<(&Name, usize)> = Vec::new();
-        // One entry a node: both are in the order of node ids.
+        // Both maps have one entry per node, ordered by node id.
         let slots = state.nodes.values().zip(&state.derived.allocated).map(|(node, (id, allocated))| {
             assert_eq!(node.id, *id, "each node has its sum");
             let (name, next) = (&node.profile.zone, zones.len());
@@ -103,7 +103,7 @@ impl<'a> Board<'a> {
         Self { state, slots, zones: zones.len(), looks_left, order, copies, lifted, bound }
     }
 
-    /// The best feasible node, less those that `skip` names.
+    /// Returns the best feasible node for the VM, excluding nodes for which `skip` is true.
     pub(crate) fn best(&mut self, vm: &'a Vm, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         if let Some(node) = self.best_at_disk(vm, &skip) {
             return Some(node);
@@ -126,7 +126,8 @@ impl<'a> Board<'a> {
         walk.best.map(|rank| rank.node)
     }
 
-    /// Among those that have a current copy of its volumes: what the VM reads does not come over the network then.
+    /// Returns the best node among those with a current replica of the VM's volumes, so that the VM reads
+    /// locally.
     fn best_at_disk(&self, vm: &'a Vm, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let root = self.state.root_of(vm.id)?;
         let copies = self.state.storage.volumes.get(&root)?.in_sync().filter(|node| !skip(*node));
@@ -135,13 +136,13 @@ impl<'a> Board<'a> {
         fit.map(|slot| self.rank(vm, slot)).min().map(|rank| rank.node)
     }
 
-    /// By looking at each.
+    /// Finds the best node by checking every node.
     fn best_of_all(&mut self, vm: &'a Vm, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let (needs, zone_mates, image) = (self.needs(vm), self.zone_mates(vm), self.image_of(vm));
         let (mut best, mut looks): (Option<Rank>, _) = (None, self.slots.len().div_ceil(GLANCES_PER_LOOK));
         for slot in self.slots.iter().filter(|slot| slot.free.holds(needs)) {
             looks += 1;
-            // Whether it has the image is asked where that can decide.
+            // Check whether the node has the image only where that can change the result.
             let at_best = Rank::new(zone_mates[slot.zone], ImageDistance::Held, slot, needs);
             if best.is_some_and(|best| best < at_best) {
                 continue;
@@ -164,7 +165,7 @@ impl<'a> Board<'a> {
             return;
         };
         let mut near = vec![ImageDistance::Elsewhere; self.slots.len()];
-        // Both are in the order of node ids.
+        // Slots and replicas are both ordered by node id.
         let mut slots = self.slots.iter().enumerate().peekable();
         for (node, status) in replicas {
             while slots.next_if(|(_, slot)| slot.node.id < *node).is_some() {}
@@ -207,7 +208,7 @@ impl<'a> Board<'a> {
         Rank::new(zone_mates, image, slot, self.needs(vm))
     }
 
-    /// How many others of the VM's group there are in each zone.
+    /// For each zone, the number of other VMs in this VM's anti-affinity group.
     pub(crate) fn zone_mates(&self, vm: &'a Vm) -> Vec<usize> {
         let mut mates = vec![0; self.zones];
         for (node, _) in self.mates(vm) {
@@ -218,7 +219,7 @@ impl<'a> Board<'a> {
         mates
     }
 
-    /// Gives the VM's resources on that node away, for the rest of the round.
+    /// Reserves the VM's resources on the node for the rest of the round.
     pub(crate) fn bind(&mut self, vm: &'a Vm, node: NodeId) {
         if !scp_mutant::on("capacity-ignored") {
             let needs = self.needs(vm);
@@ -229,8 +230,8 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// Takes a placed VM off the board, as if it were not there. On a node that has promised more than it
-    /// offers by now, no more becomes free than it offers: shares beyond that could not be told apart.
+    /// Frees a placed VM's resources for the rest of the round. A node's free resources are capped at what it
+    /// offers, even if it is overallocated, because the ranking could not distinguish larger shares.
     pub(crate) fn lift(&mut self, vm: &'a Vm) {
         let Some(node) = vm.node() else { return };
         let Some(offered) = self.slot(node).map(|slot| slot.offered) else { return };
@@ -239,12 +240,12 @@ impl<'a> Board<'a> {
         self.lifted.insert(vm.id);
     }
 
-    /// What a node has to have for it.
+    /// The resources that a node needs to run the VM.
     pub(crate) fn needs(&self, vm: &Vm) -> Resources {
         self.state.needs(vm)
     }
 
-    /// Gives something of that node away, for the rest of the round.
+    /// Reserves resources on the node for the rest of the round.
     pub(crate) fn take(&mut self, node: NodeId, takes: Resources) {
         self.change(node, |free| free.minus(takes));
     }
@@ -262,7 +263,7 @@ impl<'a> Board<'a> {
         self.slots.binary_search_by_key(&node, |slot| slot.node.id).ok()
     }
 
-    /// The others of the VM's group that have a place, and where.
+    /// Returns the other placed VMs of the VM's group, with their nodes.
     fn mates(&self, vm: &'a Vm) -> impl Iterator<Item = (NodeId, &'a Vm)> {
         let state = self.state;
         let there = group_of(vm).into_iter().flat_map(move |(project, name)| state.group(project, name));
@@ -279,7 +280,7 @@ impl<'a> Board<'a> {
         there.chain(bound.into_iter().flatten().copied()).filter(|(_, mate)| mate.id != vm.id)
     }
 
-    /// Another VM of its group there.
+    /// Returns another VM of the same group that is on the node.
     fn rival(&self, vm: &'a Vm, node: NodeId) -> Option<&'a Vm> {
         let (project, name) = group_of(vm)?;
         let there = self.state.group_on(project, name, node).map(|mate| (node, mate));

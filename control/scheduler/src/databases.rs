@@ -26,13 +26,16 @@ use crate::{
     replicated::{Replica, Replicated},
 };
 
-/// A process that was killed is back in a second, and a disk that stood still for a moment goes on.
+/// How long a member may fail before the scheduler acts. A killed process is back within a second, and a
+/// briefly stalled disk recovers.
 const FAILING_MS: u64 = 10_000;
 /// After this long, a switchover that cannot succeed becomes a failover.
 const STOP_MS: u64 = 10_000;
-/// The same for one whose members are still stopping. Clients may take 4 s, and moving sessions wait for 30 s.
+/// Like `STOP_MS`, for a switchover whose members are still stopping. Clients may take 4 s, and moving
+/// sessions wait for 30 s.
 const SLOW_STOP_MS: u64 = 20_000;
-/// A database in the trash stays awake for so long after its last change: its primary moves and reports its backups.
+/// Minimum time that a database in the trash stays awake after its last change, so that its primary can move
+/// and report its backups.
 const AWAKE_MS_MIN: u64 = 90_000;
 
 pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
@@ -54,7 +57,7 @@ pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usiz
     commands
 }
 
-/// Whether a database that is in use has fewer members than it is to have.
+/// Whether a database that is in use has fewer members than requested.
 pub(crate) fn lacks_members(state: &State) -> bool {
     state.each::<Database>().any(|(resource, database)| {
         let status = state.storage.databases.get(&resource.id);
@@ -85,7 +88,8 @@ fn next_step<'a>(
     is_planned.map(replace).or_else(member)
 }
 
-/// Databases in the trash are dormant, except while their members or backups have to move. One is awake at a time.
+/// Plans the next step for databases in the trash. They are dormant, except while their members or backups
+/// have to move, and only one is awake at a time.
 fn next_step_in_trash<'a>(
     trashed: &[(ResourceId, &DatabaseStatus)],
     round: &Round<'a>,
@@ -100,7 +104,7 @@ fn next_step_in_trash<'a>(
         return next_step(*id, status, round, board).or_else(|| is_done().then(|| set(*id, status, true)));
     }
     let (id, status) = trashed.iter().find(|(id, status)| {
-        // Last, because a member that it finds a place for takes that room from the board.
+        // Checked last, because placing a member reserves its capacity on the board.
         let mut can_move = || next_member(*id, status, round, board).is_some();
         !status.members.is_empty()
             && round.state.obstacle_to_waking(*id).is_none()
@@ -109,7 +113,7 @@ fn next_step_in_trash<'a>(
     Some(set(*id, status, false))
 }
 
-/// Whether its engines have work that no command of the scheduler stands for yet.
+/// Whether the database's engines have pending work that no scheduler command represents yet.
 fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> bool {
     let Some(primary) = status.primary else { return true };
     let is_up = |node: &NodeId| round.state.nodes.get(node).is_some_and(Node::is_up);
@@ -128,7 +132,7 @@ fn is_unsettled(id: ResourceId, status: &DatabaseStatus, round: &Round<'_>) -> b
         || status.backup.holders.iter().any(must_move_backups)
 }
 
-/// Whether another primary is needed, and if so, whether the present one can stop in order.
+/// Whether another primary is needed, and if so, whether the current one can stop gracefully.
 fn replacement(
     round: &Round<'_>,
     id: ResourceId,
@@ -152,16 +156,19 @@ fn replacement(
     let is_failing = member.phase == MemberPhase::Failing
         && fails_for >= FAILING_MS
         && !scp_mutant::on("failing-primary-kept");
-    // Only `scpd` may be gone there, or everything: whoever follows the member knows.
+    // A node can be down because only `scpd` is gone, or the entire server. The primary is really gone only
+    // if no confirmed replica still follows it.
     let is_alone = |member: &Member| {
         member.phase != MemberPhase::Following && round.view.now.since_ms(member.since) >= FAILING_MS
     };
     let is_deserted = !known.is_up() && status.members.values().filter(|it| it.is_confirmed).all(is_alone);
     let leaves = |it: &Node| round.must_leave(Unit::Member(id), it) || leaves_disk(round, status, it.id);
     let replicas = || status.confirmed().filter_map(node).filter(|it| it.is_up());
-    // Members that all have to go would hand over to each other without end.
+    // Require a replica that stays: if all members must leave, they would otherwise hand over to each other
+    // forever.
     let has_heir = replicas().any(|it| !leaves(it) && has_phase(status, it.id, MemberPhase::Following));
-    // The commits of a new primary may wait for just that one.
+    // Delay the switchover while a replica is starting, because the new primary's commits may depend on
+    // exactly that replica.
     let awaits_replica = replicas().any(|it| has_phase(status, it.id, MemberPhase::Starting));
     let hands_over =
         leaves(known) || is_last_to_encrypt(database, status, primary) || is_last_to_update(status, member);
@@ -176,7 +183,8 @@ fn has_phase(status: &DatabaseStatus, node: NodeId, phase: MemberPhase) -> bool 
     status.members.get(&node).is_some_and(|member| member.phase == phase)
 }
 
-/// A switchover cannot succeed if the former primary fails, or if the replicas have halted before the end of its log.
+/// How long a switchover may take before it becomes a failover. It cannot succeed if the former primary
+/// fails, or if the replicas have halted before the end of its log.
 fn switchover_limit_ms(status: &DatabaseStatus, former: NodeId) -> u64 {
     let has_halted = |node: NodeId| status.members.get(&node).is_some_and(|member| member.position.is_some());
     let is_stuck = has_phase(status, former, MemberPhase::Failing) || status.confirmed().all(has_halted);
@@ -206,7 +214,8 @@ fn is_last_to_encrypt(database: &Database, status: &DatabaseStatus, primary: Nod
     database.encryption.is_on() && status.restarting.is_none() && status.members.iter().all(is_as_needed)
 }
 
-/// Members come and go while there is a primary to copy from. The primary itself hands over before it goes.
+/// Plans the next addition or removal of a member. Both need a primary to copy from. The primary hands over
+/// before it is removed.
 fn next_member<'a>(
     id: ResourceId,
     status: &DatabaseStatus,

@@ -21,7 +21,7 @@ use crate::Round;
 pub const REBUILD_MS: u64 = 10 * 60 * 1000;
 
 impl Round<'_> {
-    /// Whether what serves on a node has to go on elsewhere without that node's help.
+    /// Whether the node's workloads must fail over without its cooperation.
     pub(crate) fn is_lost(&self, node: &Node) -> bool {
         let Liveness::Down { since, .. } = node.liveness else { return false };
         let is_in_grace = self.view.now.since_ms(since) < GRACE_MS
@@ -64,7 +64,8 @@ impl Round<'_> {
         }
     }
 
-    /// Heard again, though not declared up before this round: nothing is taken from there any more.
+    /// Whether the node is reachable again but was not declared up before this round. Nothing more is
+    /// evacuated from it.
     fn is_back(&self, node: NodeId) -> bool {
         node == self.view.me || self.view.heard.contains(&node) && !self.is_suspected(node)
     }

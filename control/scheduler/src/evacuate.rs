@@ -34,15 +34,15 @@ use crate::{
     view::View,
 };
 
-/// VMs on their way off one draining node at once. Their starts elsewhere are what loads the city; two
-/// keep one working while the other waits for its image.
+/// Maximum number of VMs that leave one draining node concurrently, which limits the load of their starts on
+/// other nodes. With two, one makes progress while the other waits for its image.
 pub const DRAIN_MOVES_MAX: usize = 2;
 
-/// At most `room` commands. The place that each is going to find is taken from the board, so
-/// that no more are sent away than fit.
+/// Plans at most `room` commands that move VMs off their nodes. Each VM's destination is reserved on the
+/// board, so that no more VMs are moved than fit elsewhere.
 pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let Round { state, view, .. } = round;
-    // Mostly no node is down and none drains; then neither is needed.
+    // Computed lazily, because neither is needed in the usual case that no node is down or draining.
     let braked = LazyCell::new(|| braked_nodes(state, view));
     let waiting = LazyCell::new(|| state.pending_vms().filter_map(group_of).collect());
     let mut commands = Vec::new();
@@ -54,7 +54,8 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
             false if braked.contains(&node.id) || !round.is_lost(node) => continue,
             false if state.evacuation_hold(node, view.now).is_some() => continue,
             false => state.vms_on(node.id).filter(|vm| vm.spec.power == Power::Running).collect(),
-            // It would have to confirm the removal. If it is lost, that it drains says nothing about the brake.
+            // Skip a draining node that is suspected: it could not confirm the removals. If it turns out to
+            // be lost, the brake applies to it as to any other node.
             true if round.is_suspected(node.id) => continue,
             true => movable(state, &waiting, vms_among(state, round.leaving(node))),
         };
@@ -88,11 +89,11 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
     commands
 }
 
-/// The evacuation, and from a node that is down also the binding: nothing has to be waited for, and the
-/// place that was found is not lost to another. A draining node first confirms the removal.
+/// Returns the commands that evacuate a VM. If its node is down, they also bind it, because there is nothing
+/// to wait for and the chosen place could otherwise be taken. A draining node must first confirm the removal.
 fn send_away<'a>(round: &Round<'a>, vm: &'a Vm, board: &mut Board<'a>) -> Vec<Command> {
     let Some(placement) = vm.placement else { return Vec::new() };
-    // With nobody else who has its disk it comes back with its node.
+    // If no other node has the VM's disk, the VM can only run again when its node returns, so leave it there.
     if round.state.lost_volume(vm.id).is_some() {
         return Vec::new();
     }
@@ -110,8 +111,8 @@ fn braked_nodes(state: &State, view: &View) -> BTreeSet<NodeId> {
     braked.flat_map(|vanishing| vanishing.nodes).collect()
 }
 
-/// Of VMs that are to leave a node, those whose group can do without them for a moment; of one group only the first.
-/// A group of which a member is `waiting` for a place cannot.
+/// Selects the leaving VMs that their anti-affinity group can spare for a moment: at most one per group, and
+/// none from a group with a member that is `waiting` for a node.
 fn movable<'a>(
     state: &'a State,
     waiting: &BTreeSet<Group<'a>>,
@@ -133,12 +134,14 @@ fn vms_among(state: &State, units: impl Iterator<Item = Unit>) -> impl Iterator<
     })
 }
 
-/// In the order in which they go: small ones still fit after large ones, not the other way round.
+/// Sorts VMs so that the largest leave first: small VMs still fit after large ones are placed, but not the
+/// other way round.
 pub(crate) fn large_first(vms: &mut [&Vm]) {
     vms.sort_by_key(|vm| (std::cmp::Reverse(vm.spec.resources.memory_mib), vm.id));
 }
 
-/// Of the VM's anti-affinity group one that is to run and does not: until it does, the VM stays.
+/// Finds a member of the VM's anti-affinity group that should run but does not. The VM is not moved until
+/// that member runs.
 pub(crate) fn silent_mate<'a>(state: &'a State, vm: &Vm) -> Option<&'a Vm> {
     let group = group_of(vm)?;
     state.group(group.0, group.1).map(|(_, mate)| mate).find(|mate| mate.id != vm.id && !answers(mate))

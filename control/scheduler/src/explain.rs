@@ -28,7 +28,7 @@ use crate::{
     replicated::{Data, Replicated},
 };
 
-/// Why a VM is where it is, or nowhere. None when there is no such VM.
+/// Explains why a VM is on its node, or unplaced. Returns `None` if the VM does not exist.
 pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
     let vm = state.compute.vms.get(&vm)?;
     let mut board = Board::new(state);
@@ -44,11 +44,13 @@ pub fn explain(state: &State, vm: VmId, now: Timestamp) -> Option<Explanation> {
     })
 }
 
-/// Where the copies of a volume or the members of a database are, and why there are no more. None for anything else.
+/// Explains where a volume's replicas or a database's members are, and why there are no more. Returns `None`
+/// for other kinds.
 pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanation> {
     let (copies, board) = (Replicated::find(state, key)?, Board::new(state));
     let nodes = verdicts(&board, |slot| match copies.has_copy_on(slot.node.id) {
-        // It has its room there, and stays on a node that is only cordoned.
+        // Skip the capacity checks: an existing replica already has its space on this node, and stays if the
+        // node is only cordoned.
         true => feasibility::ban(state, Holding::Unit(copies.unit()), slot.node).or_else(|| {
             feasibility::refusal(slot.node).filter(|it| matches!(it, Obstacle::Down | Obstacle::Draining))
         }),
@@ -58,7 +60,7 @@ pub fn explain_copies(state: &State, key: ResourceKey) -> Option<CopiesExplanati
     Some(CopiesExplanation { summary, nodes, remedy })
 }
 
-/// Where the instances of an application are, and why one that it needs has no node.
+/// Explains where an application's instances are, and why a needed one has no node.
 pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     let (app, board) = (state.app(id)?, Board::new(state));
     let (name, status) = (&app.resource.name, app.status);
@@ -98,7 +100,7 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
     Some(CopiesExplanation { summary, nodes, remedy: is_stuck.then(|| remedy(state, &board, new)) })
 }
 
-/// The summary and the remedy.
+/// Returns the summary and the remedy.
 fn judge_copies<'a>(
     board: &Board<'a>,
     copies: Replicated<'a>,
@@ -174,7 +176,7 @@ fn verdicts<'a>(board: &Board<'a>, obstacle: impl Fn(&Slot<'a>) -> Option<Obstac
     board.slots.iter().map(verdict).collect()
 }
 
-/// Whether a node is what it lacks: it has none, or its node is down and it is to run.
+/// Whether the VM is waiting for a node: it has none, or it should run and its node is down.
 fn is_waiting(state: &State, vm: &Vm) -> bool {
     let node = vm.node().and_then(|id| state.nodes.get(&id));
     !vm.is_deleting() && node.is_none_or(|node| !node.is_up())
@@ -270,7 +272,7 @@ fn phase_word(phase: VmPhase) -> &'static str {
     }
 }
 
-/// A duration as people say it, in its largest unit.
+/// Formats a duration in its largest unit.
 fn lasting(ms: u64) -> String {
     match ms / 1000 {
         s @ 0..120 => format!("{s} s"),

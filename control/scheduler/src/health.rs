@@ -43,27 +43,27 @@ use scp_state::{State, level};
 
 use crate::view::{Suspicion, View};
 
-/// Silence at the leader before a node may be declared down, in milliseconds: that of its own questions,
-/// which begin when an observer has missed the node for a fifth of a second or more. A node that stands
-/// still for 2 s finds them when it goes on, and this leaves it some 300 ms to answer.
+/// How long a node must leave the leader's probes unanswered before it may be declared down, in milliseconds.
+/// The probes begin once an observer has missed the node for at least 200 ms. A node that stalls for 2 s then
+/// has about 300 ms left to answer them.
 pub const SILENCE_LEADER_MS: u64 = 2_100;
 
-/// Losses closer to each other than this, in milliseconds, are one vanishing: racks and switches fail
-/// within seconds, two independent servers hardly ever within a minute.
+/// Node losses less than this many milliseconds apart count as one failure event (a `Vanishing`). Racks and
+/// switches fail within seconds, whereas two independent servers rarely fail within a minute.
 pub const VANISHING_MS: u64 = 60_000;
 
-/// A vanishing that took more of the nodes than this, in percent, is braked.
+/// Evacuation is held back if one event took more than this percentage of the nodes.
 pub const BRAKE_PERCENT: usize = 30;
 
-/// How long the last node of a braked vanishing must have been silent, in milliseconds. Above the
-/// time in which a switch port forwards again after a link flap (RSTP some seconds).
+/// How long the last node of a mass failure must have been silent before evacuation starts, in milliseconds.
+/// It exceeds the time that a switch port needs to forward again after a link flap (a few seconds with RSTP).
 pub const BRAKE_HOLD_MS: u64 = 15_000;
 
-/// A new leader declares nobody down for this long, in milliseconds: peers that sent to the old leader
-/// get the chance to be heard by the new one.
+/// A new leader declares no node down for this long, in milliseconds, so that peers that sent to the old
+/// leader have time to reach the new one.
 pub const LEADER_SETTLE_MS: u64 = 500;
 
-/// Declarations for at most `room` nodes, in the order of ids.
+/// Returns the commands that declare nodes up or down, for at most `room` nodes, ordered by ID.
 pub(crate) fn health(state: &State, view: &View, room: usize) -> Vec<Command> {
     let settled = view.now.since_ms(view.leader_since) >= LEADER_SETTLE_MS;
     let suspicions = by_node(view);
@@ -77,7 +77,8 @@ pub(crate) fn health(state: &State, view: &View, room: usize) -> Vec<Command> {
             Some(_) => None,
             None => {
                 let back = !known.is_up() && (view.heard.contains(&node) || node == view.me);
-                // It may have been away while the city's level rose: then it tells its new release first.
+                // The city's format level may have risen while the node was down. The node is then marked up
+                // only after it reports a release that can read this level.
                 let back = back && level::knows(known, state.level);
                 back.then_some(Command::MarkNodeUp(MarkNodeUp { node }))
             }
@@ -114,15 +115,15 @@ fn is_enough(state: &State, view: &View, Suspicion { node: gone, evidence }: &Su
 /// Nodes that were lost together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vanishing {
-    /// In the order in which they were heard last.
+    /// The nodes, ordered by when they were last seen.
     pub nodes: Vec<NodeId>,
-    /// Nodes of the city before, without those lost in earlier vanishings.
+    /// Number of nodes in the city before this event, excluding those lost in earlier ones.
     pub nodes_before: usize,
-    /// Whether nothing may be evacuated from them for now.
+    /// Whether evacuation from these nodes is held back for now.
     pub braked: bool,
 }
 
-/// All nodes that are down or silent, by vanishing, the earliest first.
+/// Groups all nodes that are down or silent by the event in which they were lost, earliest first.
 pub fn vanishings(state: &State, view: &View) -> Vec<Vanishing> {
     let suspicions = by_node(view);
     let lost = state.nodes.values().filter_map(|node| lost_at(node, view, &suspicions));
@@ -143,7 +144,7 @@ pub fn vanishings(state: &State, view: &View) -> Vec<Vanishing> {
     vanishings
 }
 
-/// When a node that is down or silent was last heard of.
+/// When a node that is down or silent was last seen.
 fn lost_at(
     node: &Node,
     view: &View,

@@ -28,17 +28,18 @@ use scp_model::{
 
 use crate::Round;
 
-/// After which time a failed copy is tried again on the same node, in milliseconds. A full disk or a
-/// broken path is rarely fixed sooner.
+/// Delay before a failed replica is retried on the same node, in milliseconds. A full disk or a broken path
+/// is rarely fixed sooner.
 pub const RETRY_MS: u64 = 5 * 60_000;
 
-/// For how long a node that is down still counts as holder, in milliseconds: servers restart in this.
+/// How long a node that is down still counts as a holder, in milliseconds. Servers restart within this time.
 pub const DOWN_GRACE_MS: u64 = 10 * 60_000;
 
-/// Whole copies on nodes that are up, below which nobody waits for a node that is down.
+/// If an image has fewer complete replicas than this on nodes that are up, it is copied without waiting for a
+/// node that is down.
 const HELD_MIN: usize = 2;
 
-/// At most `room` assignments, images in the order of their ids.
+/// Plans at most `room` assignments, taking images in id order.
 pub(crate) fn images(round: &Round<'_>, room: usize) -> Vec<Command> {
     let stored = round.state.compute.images.values().filter(|image| !image.replicas.is_empty());
     let orders = stored.flat_map(|image| {
@@ -79,7 +80,7 @@ impl<'a> Copies<'a> {
         ask
     }
 
-    /// A copy on a node that may not have it, when all others that are to be made are there.
+    /// Returns a node that has a copy but is not allowed to, once all other required copies exist.
     fn misplaced(&self, missing: &[NodeId]) -> Option<NodeId> {
         if self.round.misplaced.is_empty() || !missing.is_empty() {
             return None;
@@ -102,7 +103,7 @@ impl<'a> Copies<'a> {
         node.is_some_and(|node| self.round.state.forbids(Holding::Image(self.image.id), node, now).is_none())
     }
 
-    /// A whole copy that nobody misses.
+    /// A complete replica that is not needed.
     fn surplus(&self) -> Option<NodeId> {
         let lasting = |node: &NodeId| self.is_up(*node) && !self.is_draining(*node);
         let spare = self.round.state.copies_idle(self.image.id).filter(|node| self.is_up(*node));
@@ -123,8 +124,8 @@ impl<'a> Copies<'a> {
         spare.max_by_key(|node| (self.is_draining(*node), in_zone(*node), *node))
     }
 
-    /// Copies that count towards [`IMAGE_REPLICAS`]: there or on their way, on a node that stays. No more
-    /// than suffice: images that run everywhere have thousands.
+    /// Returns the nodes whose copies count towards [`IMAGE_REPLICAS`]: present or being fetched, on a node
+    /// that stays. Stops when there are enough, because a widely used image has thousands.
     fn counted(&self) -> Vec<NodeId> {
         let held_up = self.image.holders().filter(|node| self.is_up(*node)).take(HELD_MIN).count();
         let counts = |node: &Node| match &node.liveness {
@@ -142,8 +143,8 @@ impl<'a> Copies<'a> {
         good.take(IMAGE_REPLICAS).collect()
     }
 
-    /// The node that a copy beside those chosen is best on: in a zone with the fewest of them, running
-    /// VMs (they may need it), with the most disk free.
+    /// Returns the best node for a copy in addition to `chosen`. Prefers the zone with the fewest copies,
+    /// then nodes that run VMs (which may need the image), then the most free disk space.
     fn best_beside(&self, chosen: &[NodeId]) -> Option<NodeId> {
         let up = self.round.state.nodes.values().filter(|node| self.takes_copies(node));
         let able =
@@ -162,7 +163,7 @@ impl<'a> Copies<'a> {
         best.map(|node| node.id)
     }
 
-    /// Whether a copy can be ordered there: it has not been, or it failed long enough ago.
+    /// Whether a copy can be requested on the node: none was requested yet, or it failed long enough ago.
     fn may_ask(&self, node: NodeId) -> bool {
         match self.image.replicas.get(&node) {
             None => true,

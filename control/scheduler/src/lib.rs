@@ -79,18 +79,19 @@ pub use crate::{
     voters::choose_voters,
 };
 
-/// Commands in one round. Not fewer: a round looks once at each node, which in a city of thousands costs
-/// as much as hundreds of choices. Not more: so many are some 200 KiB of log and are applied in about
-/// 10 ms, so a round never holds up users' commands noticeably.
+/// Maximum number of commands per round. Fewer would be inefficient, because a round scans every node, which
+/// with thousands of nodes costs as much as hundreds of placements. This many take about 200 KiB of log and
+/// 10 ms to apply, so a round never delays users' commands noticeably.
 pub const COMMANDS_MAX: usize = 1_024;
 
-/// One round: everything that should be done now, in the order in which to propose it.
+/// Plans one round: everything that should be done now, in the order in which to propose it.
 ///
-/// Liveness comes first; then those that wait already (with at most three quarters of the round), those
-/// that are to leave where they are, and copies. Nothing is put on or taken off a node whose liveness
-/// is in doubt or changes in this round.
+/// Liveness comes first, then units that are already waiting (with at most three quarters of the round), then
+/// units that have to leave their node, and replicas. Nothing is put on or taken off a node whose liveness is
+/// in doubt or changes in this round.
 pub fn plan(state: &State, view: &View) -> Vec<Command> {
-    // Where data may be depends on the day, and the state has the time of its last command. A copy is one of pointers.
+    // Where data may be stored depends on the date, but the state only has the time of its last command. So
+    // use a copy at the current time, which is cheap because only pointers are copied.
     let today = (!state.residency.projects.is_empty()).then(|| state.at(view.now));
     let state = today.as_ref().unwrap_or(state);
     let suspected = view.suspicions.iter().map(|suspicion| suspicion.node).collect();
@@ -133,21 +134,21 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     commands
 }
 
-/// What every concern of one round reads.
+/// The shared input of all planning steps in one round.
 pub(crate) struct Round<'a> {
     state: &'a State,
     view: &'a View,
     suspected: BTreeSet<NodeId>,
-    /// Declared up in this round: once it is, VMs wait for what it still has to remove.
+    /// Nodes declared up in this round. VMs must then wait for those nodes' pending removals.
     rising: BTreeSet<NodeId>,
-    /// What is where its data may not be any more. Mostly nothing.
+    /// Holdings that violate their data policy, by node. Usually empty.
     misplaced: BTreeMap<NodeId, BTreeSet<Holding>>,
     /// The persistent applications that run on the servers of their shares, by share.
     local_apps: BTreeMap<ResourceId, AppRecord<'a>>,
 }
 
 impl Round<'_> {
-    /// Silent, though not declared down before this round: nothing new is put there.
+    /// Whether the node is silent but was not declared down before this round. Nothing new is placed on it.
     fn is_suspected(&self, node: NodeId) -> bool {
         self.suspected.contains(&node)
     }

@@ -11,7 +11,7 @@ use scp_model::{
 
 use crate::{Round, board::Board};
 
-/// The second try goes to another node, if there is one.
+/// Number of live migration attempts. The second goes to another node, if there is one.
 const LIVE_TRIES: u32 = 2;
 
 /// How a VM leaves a node that is up.
@@ -22,7 +22,7 @@ pub(crate) enum Way {
     Restart,
 }
 
-/// `is_sending`: the VM's node has a migration in progress.
+/// Decides how a VM leaves its node. `is_sending` means that the node already has a migration in progress.
 pub(crate) fn way<'a>(round: &Round<'a>, board: &mut Board<'a>, vm: &'a Vm, is_sending: bool) -> Way {
     let state = round.state;
     let last = vm.control.migration.as_deref();
@@ -51,7 +51,7 @@ pub(crate) fn begin(vm: &Vm, to: NodeId) -> Command {
     Command::MigrateVm(MigrateVm { vm: vm.id, step: MigrationStep::Begin { to } })
 }
 
-/// A node can hang without being down.
+/// Cancels overdue migrations, because a node can hang without being down.
 pub(crate) fn cancel_overdue(round: &Round<'_>) -> Vec<Command> {
     let is_due = |deadline| deadline <= round.view.now && !scp_mutant::on("migration-never-overdue");
     let overdue = round.state.migrations().filter(|(_, migration)| migration.deadline().is_some_and(is_due));

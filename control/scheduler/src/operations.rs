@@ -8,7 +8,8 @@ use scp_model::{
 
 use crate::Round;
 
-/// Five reports of a runner are missing, for example because its server's disk is full.
+/// Maximum silence of an operation's runner: five missed reports, for example because its server's disk is
+/// full.
 const SILENT_MS_MAX: u64 = 5 * 60_000;
 
 pub(crate) fn operations(round: &Round<'_>, room: usize) -> Vec<Command> {

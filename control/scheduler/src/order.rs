@@ -28,8 +28,8 @@ use crate::{
     rank::{ImageDistance, PARTS, Rank},
 };
 
-/// Entries of a chunk: near the square root of the largest city, where skipping chunks and changing one
-/// cost the same.
+/// Maximum number of entries in a chunk. It is near the square root of the largest city's node count, where
+/// skipping over chunks and updating one chunk cost the same.
 const CHUNK_MAX: usize = 128;
 
 /// Position of a slot on the board. Slots are in the order of node ids, so positions are too.
@@ -38,26 +38,26 @@ type At = usize;
 #[derive(Debug, Clone)]
 pub(crate) struct Order {
     classes: Vec<Class>,
-    /// The class of each slot; none: the node takes no VMs.
+    /// The class of each slot, or `None` if the node accepts no VMs.
     class_of: Vec<Option<usize>>,
 }
 
 #[derive(Debug, Clone)]
 struct Class {
-    /// A slot of the class: all share zone and size.
+    /// A representative slot of the class. All its slots have the same zone and size.
     like: At,
-    /// Not empty, each not empty.
+    /// There is at least one chunk, and no chunk is empty.
     chunks: Vec<Chunk>,
 }
 
 #[derive(Debug, Clone)]
 struct Chunk {
     entries: Vec<Entry>,
-    /// The most of each that an entry has.
+    /// Maximum of each free resource over the chunk's entries.
     free_max: Resources,
 }
 
-/// Ordered as the rank orders, but for the image.
+/// An entry that sorts like the rank, ignoring the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     memory: Reverse<u64>,
@@ -152,12 +152,12 @@ impl Order {
         order
     }
 
-    /// Whether anything speaks for a node with that much free; mostly nothing does in a full city.
+    /// Whether any node may have `needs` free. In a full city the answer is usually no.
     pub(crate) fn has_room(&self, needs: Resources) -> bool {
         self.classes.iter().flat_map(|class| &class.chunks).any(|chunk| chunk.free_max.holds(needs))
     }
 
-    /// Those of its nodes that `belongs` names.
+    /// The subset of nodes for which `belongs` is true.
     pub(crate) fn part(&self, belongs: impl Fn(At) -> bool) -> Self {
         let mut part = Self { classes: Vec::new(), class_of: vec![None; self.class_of.len()] };
         for class in &self.classes {
@@ -167,7 +167,7 @@ impl Order {
         part
     }
 
-    /// One more class, of these entries, which are in order.
+    /// Appends a class with these entries, which must be sorted.
     fn append(&mut self, entries: Vec<Entry>) {
         let Some(like) = entries.first().map(|entry| entry.at) else { return };
         entries.iter().for_each(|entry| self.class_of[entry.at] = Some(self.classes.len()));
@@ -175,7 +175,7 @@ impl Order {
         self.classes.push(Class { like, chunks });
     }
 
-    /// What is free on a slot changes from `before` to what `after` says.
+    /// Updates the order after a slot's free resources changed from `before` to `after`.
     pub(crate) fn moved(&mut self, at: At, before: &Slot<'_>, after: &Slot<'_>) {
         let Some(class) = self.class_of[at] else { return };
         let class = &mut self.classes[class];
@@ -184,18 +184,19 @@ impl Order {
     }
 }
 
-/// The choice of a place for one VM: walks through orders, and keeps the best that it saw.
+/// The search for one VM's node. It walks through the sorted nodes and keeps the best one seen.
 pub(crate) struct Walk<'w, 'a> {
     pub(crate) board: &'w Board<'a>,
     pub(crate) vm: &'a Vm,
-    /// By zone.
+    /// Indexed by zone.
     pub(crate) zone_mates: Vec<usize>,
     pub(crate) skip: &'w dyn Fn(NodeId) -> bool,
     pub(crate) best: Option<Rank>,
 }
 
 impl Walk<'_, '_> {
-    /// Through nodes all of which have the image as near as that, or nearer and were seen before.
+    /// Visits the nodes whose distance to the VM's image is `image`. Nodes with a shorter distance have
+    /// already been visited.
     pub(crate) fn through(&mut self, order: &Order, image: ImageDistance) {
         order.classes.iter().for_each(|class| self.class(class, image));
     }
@@ -205,10 +206,11 @@ impl Walk<'_, '_> {
         if self.vm.spec.zone.as_ref().is_some_and(|zone| *zone != like.node.profile.zone) {
             return;
         }
-        // Amounts of vCPUs that differ are different shares, so their order is the rank's.
+        // With at most `PARTS` vCPUs, different amounts give different shares, so entries sort exactly as
+        // their ranks do.
         let exact = like.offered.vcpus <= PARTS;
         let needs = self.board.needs(self.vm);
-        // Of nodes with this much free memory the best was seen.
+        // The amount of free memory for which the best node has already been seen.
         let mut settled = None;
         for chunk in &class.chunks {
             if settled.is_some_and(|memory| chunk.is_of(memory)) || !chunk.free_max.holds(needs) {

@@ -15,10 +15,10 @@ use scp_model::{Command, Name, Resources, command::BindVm};
 
 use crate::{Round, board::Board};
 
-/// Bindings for at most `room` VMs, written to the board as they are made.
+/// Binds at most `room` VMs to nodes, and records each binding on the board.
 pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let state = round.state;
-    // What fits nowhere: what is free only becomes less in the round, so its like need not be tried.
+    // Sizes that fit nowhere. Free capacity only shrinks during the round, so they need not be tried again.
     let mut unfit: BTreeSet<(Option<&Name>, Resources)> = BTreeSet::new();
     let mut commands = Vec::new();
     for vm in state.pending_vms() {
@@ -35,7 +35,8 @@ pub(crate) fn place<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -
                 board.bind(vm, node);
                 commands.push(Command::BindVm(BindVm { vm: vm.id, node, basis: vm.generation }));
             }
-            // Where data may be differs from project to project.
+            // A size that fits nowhere is remembered only if no group or residency policy applies, because
+            // policies differ between projects.
             None if is_in_no_group && state.residency.projects.is_empty() => {
                 unfit.insert(needs);
             }

@@ -7,11 +7,11 @@ use crate::{
     rank::Rank,
 };
 
-/// A VM, or one more copy of a volume or member of a database.
+/// Something that can be placed: a VM, an additional volume replica or an additional database member.
 pub(crate) trait Placeable<'a>: Copy {
-    /// The smaller, the better.
+    /// A lower rank is better.
     type Rank: Ord;
-    /// What its owner makes smaller when no node is large enough.
+    /// Name of the size that the owner should reduce when no node is large enough.
     const SIZE_WORD: &'static str;
 
     fn project(self) -> Option<ProjectId>;
@@ -23,20 +23,20 @@ pub(crate) trait Placeable<'a>: Copy {
 
     fn rank(self, board: &Board<'a>, slot: &Slot<'_>) -> Self::Rank;
 
-    /// Whether disks that are added for volumes would hold all of it.
+    /// Whether all of the unit's data would be stored on disks that were added for volumes.
     fn uses_added_disks(self, board: &Board<'a>) -> bool;
 
-    /// The zone that its owner asks for.
+    /// The zone that the owner requested.
     fn zone(self) -> Option<&'a Name> {
         None
     }
 
-    /// A node holds one copy at most.
+    /// Whether the node already has a replica. A node holds at most one.
     fn has_copy_on(self, _node: NodeId) -> bool {
         false
     }
 
-    /// The nodes that come into question.
+    /// Returns the candidate nodes.
     fn candidates<'b>(self, board: &'b Board<'a>) -> impl Iterator<Item = &'b Slot<'a>>
     where
         'a: 'b,

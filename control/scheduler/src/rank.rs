@@ -10,29 +10,29 @@ use crate::board::Slot;
 /// How well a node suits a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    /// VMs of its anti-affinity group in the node's zone: a group is spread over what dies together,
-    /// not only over nodes. 0 for a VM without a group.
+    /// Number of VMs of the same anti-affinity group in the node's zone, or 0 for a VM without a group. A
+    /// group is spread over failure domains, not only over nodes.
     pub zone_mates: usize,
-    /// A guest is many times slower without KVM.
+    /// Whether the node lacks KVM, which makes a guest many times slower.
     pub is_emulated: bool,
-    /// Eighths of the node's memory that would be promised. Spreading comes before the image, but
-    /// coarsely: otherwise either every VM would start where its image happens to be until those nodes
-    /// are full, or one MiB more free memory would be worth fetching gigabytes.
+    /// Share of the node's memory that would be allocated, in eighths. It outranks image locality, but only
+    /// coarsely: otherwise VMs would either fill the nodes that have their image first, or fetch gigabytes
+    /// for one more MiB of free memory.
     pub memory_taken_eighths: u64,
-    /// What the start waits for.
+    /// How long the start would wait for the image.
     pub image: ImageDistance,
-    /// The same as above, exactly: parts in a million.
+    /// Share of the node's memory that would be allocated, in parts per million.
     pub memory_taken_ppm: u64,
-    /// Parts in a million of the vCPUs that would be promised.
+    /// Share of the node's vCPUs that would be allocated, in parts per million.
     pub vcpus_taken_ppm: u64,
-    /// Makes the order total, so that every leader decides alike.
+    /// Tie-breaker that makes the order total, so that every leader makes the same decision.
     pub node: NodeId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImageDistance {
     Held,
-    /// On its way.
+    /// The image is being fetched.
     Assigned,
     Elsewhere,
 }
@@ -68,14 +68,14 @@ impl Rank {
         }
     }
 
-    /// No node of its class with as much memory in all, no more of it free, and the image no nearer, has a
-    /// rank that begins smaller.
+    /// Returns the leading fields of the rank. They are a lower bound for all nodes of the same class that
+    /// have the same total memory, no more free memory and no nearer image.
     pub(crate) fn bound(self) -> (usize, bool, u64, ImageDistance, u64) {
         (self.zone_mates, self.is_emulated, self.memory_taken_eighths, self.image, self.memory_taken_ppm)
     }
 }
 
-/// Shares are counted in parts of this many.
+/// Denominator in which shares are expressed.
 pub(crate) const PARTS: u64 = 1_000_000;
 
 fn taken_ppm(free: u64, offered: u64) -> u64 {

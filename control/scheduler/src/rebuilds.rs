@@ -10,7 +10,7 @@ use crate::{
     replicated::{Data, Replicated},
 };
 
-/// Rebuilds of which one server is the source or the destination.
+/// Maximum number of concurrent rebuilds with one server as the source or destination.
 const REBUILDS_MAX: usize = 3;
 /// For this long, a new volume or database gets its replicas without waiting for the rebuilds of others.
 const NEW_MS: u64 = 60_000;
@@ -38,7 +38,7 @@ fn replicated<'a>(round: &Round<'a>, unit: Unit) -> Option<Replicated<'a>> {
     }
 }
 
-/// None if the command starts no rebuild.
+/// Returns `None` if the command starts no rebuild.
 fn source_and_destination(round: &Round<'_>, command: &Command) -> Option<[NodeId; 2]> {
     let (unit, destination) = match command {
         Command::AssignReplica(it) if it.wanted => (Unit::Replica(it.volume), it.node),

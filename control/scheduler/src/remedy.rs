@@ -15,7 +15,7 @@ use crate::{
     placeable::Placeable,
 };
 
-/// The most VMs that one remedy asks to delete: beyond that, adding a node is the cheaper advice.
+/// The most VMs that one remedy suggests deleting. Beyond that, adding a node is the cheaper advice.
 const DELETIONS_MAX: usize = 3;
 
 pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> String {
@@ -27,7 +27,7 @@ pub(crate) fn remedy<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<
         .unwrap_or_else(|| add_node(board, unit))
 }
 
-/// What a node lacks once the given standing is fixed.
+/// The obstacle that would remain for the unit on this node after the given fix is applied to the node.
 fn obstacle_if<'a>(
     board: &Board<'a>,
     unit: impl Placeable<'a>,
@@ -53,7 +53,7 @@ fn reopen<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     Some(format!("{doing} {name}: `scpctl node uncordon {name}`."))
 }
 
-/// The node on which the fewest, smallest VMs would have to go.
+/// Finds the node on which the fewest and smallest VMs would have to be removed to make the unit fit.
 fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     let offers = unit.candidates(board).filter_map(|slot| {
         let obstacle = unit.obstacle(board, slot)?;
@@ -65,7 +65,7 @@ fn free_up<'a>(state: &State, board: &Board<'a>, unit: impl Placeable<'a>) -> Op
             | Obstacle::Cordoned
             | Obstacle::Draining
             | Obstacle::NoCompute { .. }
-            // Which disks VMs would free is not looked at.
+            // The disk space that VMs would free is not considered.
             | Obstacle::OneDisk { .. }
             | Obstacle::SystemDisk { .. }
             | Obstacle::NoEngine { .. }
@@ -127,7 +127,7 @@ pub(crate) fn start_server(name: &Name) -> String {
     format!("Bring {name} back: start the server, then see `scpctl node show {name}`.")
 }
 
-/// For a volume, or a VM whose disk is one, where nothing else is missing.
+/// Suggests adding a disk, for a volume or a VM on a volume that lacks nothing else.
 fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     let lacks_disk = |slot: &&Slot<'_>| {
         matches!(unit.obstacle(board, slot), Some(Obstacle::Disk { .. } | Obstacle::OneDisk { .. }))
@@ -140,7 +140,7 @@ fn add_disk<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     ))
 }
 
-/// For a member of a database, on a node that has room for it.
+/// Suggests installing the engine on a node that has capacity for the database member.
 fn install_engine<'a>(board: &Board<'a>, unit: impl Placeable<'a>) -> Option<String> {
     unit.candidates(board).filter(|slot| slot.free.holds(unit.needs(board))).find_map(|slot| {
         let engine = match unit.obstacle(board, slot)? {

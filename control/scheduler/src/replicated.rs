@@ -36,14 +36,14 @@ pub(crate) enum Data<'a> {
     Database(&'a Database, &'a DatabaseStatus),
 }
 
-/// A copy or a member, as its kind judges it in this round.
+/// A volume replica or database member, with its status in this round.
 pub(crate) struct Replica {
     pub(crate) node: NodeId,
     pub(crate) has_everything: bool,
-    /// It is to go for a reason that only its kind has.
+    /// The replica must be removed for a reason specific to its kind.
     pub(crate) is_unwanted: bool,
     pub(crate) is_removable: bool,
-    /// Decides between those that have the same contents: the smallest goes first.
+    /// Tie-breaker between replicas with the same contents. The one with the smallest value is removed first.
     pub(crate) usefulness: u8,
 }
 
@@ -79,7 +79,8 @@ impl<'a> Replicated<'a> {
         replicas.into_iter().flatten().chain(members.into_iter().flatten()).copied()
     }
 
-    /// The VM beside which the first copy of a volume is still to be made: it then reads without the network.
+    /// Returns the VM on whose node the volume's first replica should still be created, so that the VM reads
+    /// locally.
     pub(crate) fn first_beside(self, state: &'a State) -> Option<&'a Vm> {
         match self.data {
             Data::Volume(volume, status) if status.replicas.is_empty() && status.fill.is_none() => {
@@ -89,7 +90,7 @@ impl<'a> Replicated<'a> {
         }
     }
 
-    /// One thing at a time: the next round goes on with what became of it.
+    /// Plans one step at a time; the next round continues from its outcome.
     pub(crate) fn next_step(
         self,
         replicas: &[Replica],
@@ -107,14 +108,16 @@ impl<'a> Replicated<'a> {
         }
         let current = replicas.iter().filter(stays).filter(|replica| replica.has_everything).count();
         let spare = replicas.iter().filter(|replica| {
-            // What may not be where it is does not wait for a third, for which there may be no place.
+            // A replica that violates its data policy is removed once two others are current. It does not
+            // wait for a third, for which there may be no node.
             let needed = if round.is_misplaced(unit, replica.node) { wanted.min(2) } else { wanted };
             replica.is_removable && current >= needed && (!stays(replica) || staying > wanted)
         });
         let first = spare.min_by_key(|replica| {
             let is_up = round.state.nodes.get(&replica.node).is_some_and(|node| node.is_up());
             let shares_san = self.shares_san(round.state, replica.node);
-            // A replica outside a shared SAN is kept, unless its node is down and cannot replace the others.
+            // Prefer to keep a replica that is not on a shared SAN, unless its node is down, so that it
+            // cannot replace the others.
             let is_apart =
                 !shares_san && (is_up || !replicas.iter().any(|it| self.shares_san(round.state, it.node)));
             (stays(replica), replica.has_everything, is_apart, replica.usefulness)
@@ -125,13 +128,15 @@ impl<'a> Replicated<'a> {
     pub(crate) fn stays(self, replica: &Replica, round: &Round<'_>) -> bool {
         let node = round.state.nodes.get(&replica.node);
         let unit = self.unit();
-        // A single replica would be unavailable during the restart.
+        // Only replicated data stays on a node that drains for a restart, because a single replica would be
+        // unavailable meanwhile.
         let stays =
             |node| !round.must_leave(unit, node) || self.wanted() > 1 && round.stays_during_drain(unit, node);
         !replica.is_unwanted && node.is_some_and(stays)
     }
 
-    /// The best node for one more, less those that `skip` names. Its room is taken from the board.
+    /// Returns the best node for an additional replica, excluding those that `skip` matches, and reserves the
+    /// capacity on the board.
     pub(crate) fn place(self, board: &mut Board<'a>, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let feasible =
             self.candidates(board).filter(|slot| !skip(slot.node.id) && self.obstacle(board, slot).is_none());
@@ -140,7 +145,7 @@ impl<'a> Replicated<'a> {
         Some(node)
     }
 
-    /// None: on a node that has nothing yet.
+    /// If `node` is `None`, returns the needs on a node that holds nothing yet.
     fn needs_on(self, state: &State, node: Option<NodeId>) -> Resources {
         match self.data {
             Data::Volume(volume, _) => Resources { disk_mib: volume.size_mib, ..Resources::default() },
@@ -173,13 +178,13 @@ impl<'a> Replicated<'a> {
     }
 }
 
-/// How well a node suits one more copy; the first field that differs decides.
+/// How well a node suits an additional replica. The first field that differs decides.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     is_away_from_vm: bool,
     shares_a_san: bool,
     shares_a_zone: bool,
-    /// Of its disk for a volume, of its memory for a database.
+    /// Used share of the node's disk (for a volume) or memory (for a database).
     taken_ppm: u128,
     node: NodeId,
 }

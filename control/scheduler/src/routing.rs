@@ -13,19 +13,21 @@ use scp_state::feasibility;
 use crate::{Round, apps::persistent::Resident};
 
 pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Vec<Command> {
-    // Only cities whose nodes serve shares pay for the look at all volumes.
+    // Scan all volumes only in cities whose nodes serve shares.
     let has_servers = round.state.nodes.values().any(|node| node.app_support.serves_shares);
     let volumes = has_servers.then(|| round.state.each::<Volume>()).into_iter().flatten();
     let shares = volumes.filter(|(_, volume)| volume.share.is_some());
     let exported = round.state.each::<IscsiExport>().map(|(_, export)| export.volume);
     let shares = shares.map(|(resource, _)| resource.id).chain(exported);
-    // A change of its replicas would make the plan stale. A new share thus has all of them before it is first written to.
+    // Skip a share whose replicas change in this round, because that would make the plan stale. A new share
+    // therefore has all its replicas before it is first written to.
     let changes = |id| earlier.iter().any(|it| matches!(it, Command::AssignReplica(it) if it.volume == id));
     let shares = shares.filter(|id| !changes(*id)).filter_map(|id| share_server(round, id));
     router_address(round).into_iter().chain(shares).take(room).collect()
 }
 
-/// The server of a persistent application moves only between two instances, and only to where the next one can run.
+/// Chooses the node that serves a share. A persistent application's share moves only while no instance runs,
+/// and only to a node where the next instance can run.
 pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Command> {
     let state = round.state;
     let status = state.storage.volumes.get(&volume).filter(|_| !state.is_closed_by_restore(volume))?;
@@ -46,7 +48,7 @@ pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Comm
     if present.is_some_and(|node| is_occupied(node) || may_serve(node) && (!node.is_up() || suits(node))) {
         return None;
     }
-    // Beside a current replica if possible. Without any there is nothing to serve.
+    // Prefer a node with a current replica. Without any current replica, the share cannot be served.
     let openable: Vec<NodeId> = state.openable(status).collect();
     let is_better = |node: &Node| match present {
         None => true,
@@ -61,12 +63,13 @@ pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Comm
     Some(Command::ServeShare(ServeShare { volume, node, basis: status.revision }))
 }
 
-/// It moves as soon as its node is declared down, even if only `scpd` is missing: that node's routes are out of date.
+/// Moves the router's floating IP. It moves as soon as its node is declared down, even if only `scpd` is
+/// missing, because that node's routes are out of date.
 fn router_address(round: &Round<'_>) -> Option<Command> {
     let state = round.state;
     let (external, _) = state.app_settings().address?;
     let home = state.city.as_ref()?.country;
-    // Requests pass through it in plain text, so it is at home if possible.
+    // Requests pass through this node in plain text, so prefer a node in the city's home country.
     let drawbacks = |node: &Node| {
         let is_cut_off = state.must_avoid_uplink(node.id, external);
         (!node.profile.compute.runs_vms(), is_cut_off, node.profile.country != home, node.draining)

@@ -12,10 +12,10 @@ use crate::{
     replicated::Replicated,
 };
 
-/// So many nodes are named with what they lack.
+/// Maximum number of nodes that an explanation lists with their obstacles.
 const NODES_NAMED: usize = 3;
 
-/// Units that would keep a drain of the node from ending.
+/// The units that cannot leave the node, and would therefore keep a drain from finishing.
 pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
     let mut board = Board::new(state);
     let mut vms: Vec<&Vm> = state.vms_on(node).filter(|vm| !vm.is_deleting()).collect();
@@ -26,7 +26,7 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
             Unit::Vm(vm) => obstacle(state, &mut board, state.compute.vms.get(&vm)?, node),
             Unit::Member(database) => obstacle_of_primary(state, &mut board, database, node),
             Unit::Instance(key) => obstacle_of_instance(state, &mut board, key, node),
-            // A drain does not wait for them.
+            // A drain does not wait for replicas and heads.
             Unit::Replica(_) | Unit::Head(_) => None,
         };
         Some(Staying { unit, why: why? })
@@ -34,7 +34,8 @@ pub fn staying(state: &State, node: NodeId) -> Vec<Staying> {
     staying.collect()
 }
 
-/// Why a database has to go on taking its writes on the node. Where a new member can take over, its place is taken.
+/// Why a database's primary has to stay on the node. If a new member can take over, its place is reserved on
+/// the board.
 fn obstacle_of_primary<'a>(
     state: &'a State,
     board: &mut Board<'a>,
@@ -51,7 +52,8 @@ fn obstacle_of_primary<'a>(
     database.place(board, |_| false).is_none().then(|| no_place(board, from, database))
 }
 
-/// Why the last healthy instance of an application has to stay. Where a replacement fits, its place is taken.
+/// Why the last healthy instance of an application has to stay. If a replacement fits, its place is reserved
+/// on the board.
 fn obstacle_of_instance<'a>(
     state: &'a State,
     board: &mut Board<'a>,
@@ -69,7 +71,7 @@ fn obstacle_of_instance<'a>(
     (!has_others && instance.draining_since.is_none()).then(|| no_place(board, from, new))
 }
 
-/// Why a VM cannot leave. Where it can, its place is taken: the next one finds less room.
+/// Why a VM cannot leave. If it can, its place is reserved on the board, leaving less room for the next VM.
 fn obstacle<'a>(state: &'a State, board: &mut Board<'a>, vm: &'a Vm, from: NodeId) -> Option<String> {
     if let Some(volume) = state.lost_volume(vm.id) {
         return Some(format!("all in-sync replicas of its volume {} are down", volume.name));
@@ -84,7 +86,7 @@ fn obstacle<'a>(state: &'a State, board: &mut Board<'a>, vm: &'a Vm, from: NodeI
     Some(no_place(board, from, vm))
 }
 
-/// What the other nodes lack, in words.
+/// Explains why no node other than `from` can take the unit, by listing the nodes' obstacles.
 fn no_place<'a>(board: &Board<'a>, from: NodeId, unit: impl Placeable<'a>) -> String {
     let others = board.slots.iter().filter(|slot| slot.node.id != from);
     let lacks =

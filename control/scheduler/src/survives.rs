@@ -20,22 +20,22 @@ use crate::{
     replicated::Replicated,
 };
 
-/// What the city can lose and go on.
+/// The failures that the city can survive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Survival {
-    /// Any so many nodes may be lost at once: agreement goes on and all VMs find a place. More than one
-    /// is never claimed: that is what is proven.
+    /// Number of nodes that can be lost at once while the quorum holds and all VMs find a place. It is at
+    /// most 1, because only that case is proven.
     pub nodes: u64,
-    /// Any so many more voters may be lost.
+    /// Number of further voters that can be lost.
     pub voters: u64,
-    /// Why not one more, as sentences for people; empty when any one node may be lost.
+    /// Human-readable reasons why no further loss is survivable; empty if any one node may be lost.
     pub reasons: Vec<String>,
 }
 
-/// Reasons of one kind in [`Survival::reasons`]: enough to act on, short enough to read.
+/// Maximum number of reasons of one kind in [`Survival::reasons`], which keeps the list readable.
 const REASONS_MAX: usize = 3;
 
-/// Proves what the city survives.
+/// Computes which node failures the city is proven to survive.
 pub fn survives(state: &State, voters: &BTreeSet<NodeId>) -> Survival {
     let up = voters.iter().filter(|id| is_up(state, **id)).count();
     let quorum = voters.len() / 2 + 1;
@@ -65,8 +65,8 @@ fn agreement_reason(state: &State, voters: usize, up: usize) -> String {
     }
 }
 
-/// A node, and one of its VMs for which the others would have no room if that node were lost. VMs that their own zone, group or
-/// policy ties to a node are their owners' choice, and do not count.
+/// Finds a node and one of its VMs for which the other nodes would lack capacity if that node were lost. VMs
+/// tied to a node by their own zone, group or policy are ignored, because their owners chose that.
 pub fn without_spare_room(state: &State) -> Option<(NodeId, VmId)> {
     let board = Board::new(state);
     state.nodes_up().find_map(|node| {
@@ -78,7 +78,7 @@ pub fn without_spare_room(state: &State) -> Option<(NodeId, VmId)> {
     })
 }
 
-/// The first running VM of the node that would find no other place, and `counts`.
+/// Returns the node's first running VM that satisfies `counts` and would fit on no other node.
 fn unplaced<'a>(
     board: &Board<'a>,
     node: NodeId,
@@ -100,7 +100,7 @@ fn unplaced<'a>(
     })
 }
 
-/// Which VM of the node would find no other place.
+/// Finds a VM of the node that would fit on no other node.
 fn homeless<'a>(state: &'a State, board: &Board<'a>, node: NodeId) -> Option<String> {
     let lost = unplaced(board, node, |_, _| true)?;
     let name = &state.nodes.get(&node)?.profile.name;
@@ -111,7 +111,7 @@ fn homeless<'a>(state: &'a State, board: &Board<'a>, node: NodeId) -> Option<Str
     ))
 }
 
-/// The quick proof: one other node takes all of them, and none is particular about where.
+/// Fast path: whether one other node can take all the VMs, and none of them has placement constraints.
 fn fits_whole<'a>(board: &Board<'a>, vms: &[&'a Vm], node: NodeId) -> bool {
     let has_rules = |vm: &Vm| board.state().residency.projects.contains_key(&vm.spec.project);
     let picky = |vm: &&Vm| vm.spec.zone.is_some() || group_of(vm).is_some() || has_rules(vm);
@@ -133,7 +133,8 @@ fn lone_images(state: &State) -> impl Iterator<Item = String> + '_ {
     lone.map(|image| format!("image {} is stored on fewer than 2 nodes that are up", image.name))
 }
 
-/// Volumes and databases that are to be on several nodes, and would be away with one.
+/// Lists the volumes and databases that should be on several nodes, but would become unavailable if one node
+/// failed.
 fn lone_data(state: &State) -> impl Iterator<Item = String> + '_ {
     let is_replicated = |resource: &Resource| {
         state.nodes.len() > 1 && Replicated::find(state, resource.key()).is_some_and(|it| it.wanted() > 1)

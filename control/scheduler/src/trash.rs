@@ -20,10 +20,11 @@ use scp_state::{State, trash::TrashedCopy};
 
 use crate::{COMMANDS_MAX, Round, board::Board, databases, evacuate, place, volumes};
 
-/// A node that has not freed a purged copy after this long, in milliseconds, is not waited for.
+/// How long the scheduler waits for a node to free the space of a purged replica, in milliseconds.
 const REMOVAL_MS_MAX: u64 = 60_000;
 
-/// `planned` is the rest of this round, including the rebuilds that wait for their turn.
+/// Plans the purges from the trash. `planned` holds this round's other commands, including the rebuilds that
+/// wait for their turn.
 pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a Command>) -> Vec<Command> {
     let (state, now) = (round.state, round.view.now);
     if state.trash().next().is_none() {
@@ -43,13 +44,14 @@ pub(crate) fn trash<'a>(round: &Round<'_>, mut planned: impl Iterator<Item = &'a
         })
     });
     let purged = overcommitted.map(|entry| purge(entry, PurgeReason::SpaceNeeded));
-    // While the round places anything, it is not known yet what will be left waiting.
+    // Do not free capacity while this round is placing anything, because it is not yet known which units will
+    // be left waiting.
     let is_busy = planned.any(|it| destination(state, it).is_some() || matches!(it, Command::SetDormant(_)));
     purged.or_else(|| (!is_busy && may_be_waiting(round)).then(|| make_room(round))?).into_iter().collect()
 }
 
-/// Purges the oldest entry of each disk that is nearly full; none as a disk stands for the node's system disk. Call it again
-/// only when the free space has been measured again.
+/// Purges the oldest entry of each disk that is nearly full. A disk of `None` is the node's system disk. Call
+/// it again only after the free space has been measured again.
 pub fn purges_for_full_disks(
     state: &State,
     full: &[(NodeId, Option<DiskId>)],
@@ -69,7 +71,7 @@ fn purge(entry: &Resource, reason: PurgeReason) -> Command {
     })
 }
 
-/// None while the node is still freeing space.
+/// Returns `None` while the node is still freeing space.
 fn oldest_on<'a>(
     state: &'a State,
     node: NodeId,
@@ -83,7 +85,8 @@ fn oldest_on<'a>(
     entries.min_by_key(|entry| (entry.trashed.as_ref().map(|it| it.deleted_at), entry.key()))
 }
 
-/// A cheap test that spares most rounds the second plan.
+/// Whether any unit may be waiting for capacity. This cheap test lets most rounds skip a second, hypothetical
+/// plan.
 fn may_be_waiting(round: &Round<'_>) -> bool {
     let state = round.state;
     let is_in_use = |unit: Unit| !state.is_trashed(unit.subject());
@@ -95,7 +98,8 @@ fn may_be_waiting(round: &Round<'_>) -> bool {
         || state.storage.disks.values().any(|disk| !disk.takes_copies())
 }
 
-/// Stops a database of the trash if its memory suffices for what waits, and purges otherwise.
+/// Frees capacity for waiting units: stops a database in the trash if freeing its memory suffices, and
+/// otherwise purges from the trash.
 fn make_room(round: &Round<'_>) -> Option<Command> {
     let state = round.state;
     let awake = state
@@ -123,7 +127,7 @@ fn make_room(round: &Round<'_>) -> Option<Command> {
     Some(purge(oldest_on(state, node, round.view.now, helps)?, PurgeReason::SpaceNeeded))
 }
 
-/// What this round would place first, and where, if the state were `supposed`.
+/// The first placement that this round would make if the state were `supposed`.
 fn first_placement(round: &Round<'_>, supposed: &State) -> Option<(NodeId, Command)> {
     let round = Round {
         local_apps: Default::default(),

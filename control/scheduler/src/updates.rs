@@ -14,7 +14,7 @@ use scp_state::apps::AppRecord;
 
 use crate::Round;
 
-/// An update that has failed is not repeated in the same window.
+/// Delay before a failed update is retried, so that it is not repeated in the same window.
 const RETRY_MS: u64 = 20 * 3_600_000;
 
 pub(crate) fn updates(round: &Round<'_>, room: usize) -> Vec<Command> {

@@ -10,29 +10,29 @@ pub struct View {
     pub now: Timestamp,
     /// The leader's own id.
     pub me: NodeId,
-    /// When it became leader.
+    /// When this node became leader.
     pub leader_since: Timestamp,
-    /// Nodes that are marked up and of which the leader has not heard for a second or more, with the
-    /// evidence so far. Hand in all of them, early: what is enough is decided here, and the brake
-    /// counts also those for which it is not enough yet.
+    /// Nodes that are marked up but have sent the leader no heartbeat for a second or more, with the evidence
+    /// so far. Pass all of them early: the scheduler decides what evidence suffices, and the brake also
+    /// counts nodes for which it does not suffice yet.
     pub suspicions: Vec<Suspicion>,
-    /// Nodes that are heard now; those among them that are marked down are marked up again.
+    /// Nodes that are responding now. Those that are marked down are marked up again.
     pub heard: BTreeSet<NodeId>,
-    /// Nodes that are silent or marked down while their servers answer, or may still do: `scpd` is not there,
-    /// and the VMs run on.
+    /// Nodes that are silent or marked down although their servers respond, or may still respond. `scpd` is
+    /// not running there, but the VMs are.
     pub servers_there: BTreeSet<NodeId>,
     /// The time zones of cron jobs, by name.
     pub time_zones: BTreeMap<String, Offsets>,
 }
 
-/// A node that is silent, and who says so.
+/// A silent node, and the observers that report it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Suspicion {
     pub node: NodeId,
     pub evidence: Evidence,
 }
 
-/// What [`choose_voters`](crate::choose_voters) is told of the present agreement.
+/// The current Raft membership, as input for [`choose_voters`](crate::choose_voters).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterView {
     pub now: Timestamp,

@@ -20,7 +20,7 @@ use crate::{
     replicated::{Data, Replica, Replicated},
 };
 
-/// Disks that copies are to go from.
+/// Disks from which replicas must be moved.
 type LeavingDisks = BTreeSet<(NodeId, DiskId)>;
 
 pub(crate) fn volumes<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
@@ -69,7 +69,7 @@ fn next_step<'a>(
             node,
             has_everything: status.is_current(node) && has_snapshots(round, status, node, replica.since),
             is_unwanted: leaving_disk(node).is_some(),
-            // It may have the only intact copy of a block, or of a snapshot.
+            // Do not remove a replica that may hold the only intact copy of a block or of a snapshot.
             is_removable: (!status.is_current(node) || status.with_damaged_blocks().all(|it| it == node))
                 && !status.has_only_snapshot(node),
             usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),
@@ -85,7 +85,8 @@ fn next_step<'a>(
     })
 }
 
-/// Nobody can delete the snapshot of a release, so one that cannot be received delays a move only for a while.
+/// Whether the node's replica has the volume's snapshots, so that a move can finish. A missing snapshot of a
+/// release delays the move only for a while, because users cannot delete it.
 fn has_snapshots(round: &Round<'_>, status: &VolumeStatus, node: NodeId, in_sync_since: Timestamp) -> bool {
     const RELEASE_SNAPSHOT_WAIT_MS: u64 = 10 * 60_000;
     let mut missing = status
@@ -97,7 +98,7 @@ fn has_snapshots(round: &Round<'_>, status: &VolumeStatus, node: NodeId, in_sync
             && missing.all(|it| matches!(it.owner, SnapshotOwner::Release { .. }))
 }
 
-/// Whether a copy is lost with its disk, or finds room on another one of the same node.
+/// Whether a replica is lost with its disk, or fits on another disk of the same node.
 fn moves_within(state: &State, id: ResourceId, volume: &Volume, node: NodeId, disk: DiskId) -> bool {
     let is_lost = state.storage.disks.get(&(node, disk)).is_some_and(|disk| disk.faulty_since.is_some());
     let has_room = |node: &Node| {

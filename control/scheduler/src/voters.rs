@@ -29,14 +29,14 @@ use scp_state::State;
 
 use crate::view::VoterView;
 
-/// How long a voter is down before it is replaced, in milliseconds: a server restarts in about this
-/// time, and catching a new voter up costs more than waiting for an old one.
+/// How long a voter must be down before it is replaced, in milliseconds. A server restarts in about this
+/// time, and catching up a new voter costs more than waiting for the old one.
 pub const DEAD_MS: u64 = 60_000;
 
-/// From so many nodes on there are five voters.
+/// A city with at least this many nodes has five voters.
 pub const NODES_FOR_FIVE: usize = 7;
 
-/// The voters that there should be; none when the present ones are right or no better is possible now.
+/// Returns the desired set of voters, or `None` if the current set is right or cannot be improved now.
 pub fn choose_voters(state: &State, view: &VoterView) -> Option<BTreeSet<NodeId>> {
     let known = state.nodes.values();
     let candidates: Vec<&Node> = known
@@ -69,14 +69,13 @@ fn largest_odd(most: usize) -> Option<usize> {
     }
 }
 
-/// Which of two nodes is the better next voter. The order of the fields is the policy; the smallest
-/// wins.
+/// Ranks nodes as the next voter. The order of the fields is the policy; the smallest wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     dead: bool,
     leaves: bool,
     not_leader: bool,
-    /// Voters chosen already in its zone.
+    /// Number of voters already chosen in the candidate's zone.
     zone_mates: usize,
     not_voter: bool,
     down: bool,

@@ -7,7 +7,7 @@ use scp_model::{Timestamp, alert::Told};
 
 use crate::limits::TOLD_MAX;
 
-/// Since when each warning is present, or is gone again. Warnings are known by their ids.
+/// Tracks, by warning id, when each warning appeared and when it disappeared.
 #[derive(Debug)]
 pub struct AlertQueue {
     settle_ms: u64,
@@ -62,7 +62,8 @@ impl AlertQueue {
     }
 }
 
-/// Ids of worse warnings that take this one's place. While one of them lasts, this one is not over.
+/// Ids of the more severe warnings that replace this one. While any of them is present, this warning is not
+/// announced as resolved.
 fn hidden_by(id: &str) -> Vec<String> {
     let mut parts = id.split(':');
     let (Some(code), Some(about)) = (parts.next(), parts.next()) else { return Vec::new() };

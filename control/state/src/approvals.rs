@@ -39,7 +39,7 @@ use crate::{
     audit::{created, subject_of},
 };
 
-/// The user behind an actor; none: root on a server, or a node.
+/// The user behind an actor; `None` for root on a server, or for a node.
 pub fn requester(actor: Actor) -> Option<UserId> {
     match actor {
         Actor::User(user, _) | Actor::Program { user, .. } => Some(user),
@@ -48,7 +48,7 @@ pub fn requester(actor: Actor) -> Option<UserId> {
 }
 
 impl State {
-    /// The rule that applies to a project or to the city: whose it is, and its approvers.
+    /// The rule that applies to a project or to the city: its owner and its approvers.
     pub fn two_person_rule(
         &self,
         project: Option<ProjectId>,
@@ -56,7 +56,7 @@ impl State {
         [project, None].into_iter().find_map(|owner| Some((owner, self.tenancy.approvers.get(&owner)?)))
     }
 
-    /// What access to a project needs; none: no rule applies to it.
+    /// The approval needed to access a project; `None` if no rule applies.
     pub fn access_need(&self, project: ProjectId) -> Option<ApprovalNeed> {
         let subject = Subject::Project(project);
         if self.is_only_in_backups(project) {
@@ -86,7 +86,8 @@ impl State {
         own.min_by_key(|(_, it)| !it.is_valid(now)).map(|(number, it)| (*number, it))
     }
 
-    /// The numbers of the approvals that cover a command, or its first need without one.
+    /// Returns the numbers of the approvals that cover a command, or the first `ApprovalNeed` that has no
+    /// approval.
     pub fn approvals_of(
         &self,
         actor: Actor,
@@ -110,8 +111,8 @@ impl State {
         self.approval_needs(actor, unamended(command)).into_iter().map(covering).collect()
     }
 
-    /// Whether it is a step of a proof, or of the restore that has created its project. Those show their actor no data, and nobody
-    /// could approve them in time.
+    /// Whether the command is a step of a test restore, or of the restore that has created its project. These
+    /// need no approval: they show their actor no data, and could not be approved in time.
     fn is_blind_restore(&self, command: &Command) -> bool {
         let Command::Amend(amend) = command else { return false };
         let operation = amend.fence.and_then(|it| self.operations.running.get(&it.operation));
@@ -162,7 +163,7 @@ impl State {
         if let Command::ChangeVault(change) = command
             && let Some(change) = self.target_change_of(change)
         {
-            // The city's own rule has its need already.
+            // Add only the projects' rules, because the city's rule is already covered.
             needs.extend(self.target_needs(&change).into_iter().filter(|it| it.rule.is_some()));
         }
         if let Command::SetLegalBasis(set) = command {
@@ -190,13 +191,14 @@ impl State {
         created(command).map_or_else(|| self.project_concerned(command), |(_, project)| project)
     }
 
-    /// Whether it changes only a project's description and metadata, such as its purpose and legal basis.
+    /// Whether the command changes only a project's description and metadata, such as its purpose and legal
+    /// basis.
     fn describes_project(&self, command: &Command) -> bool {
         let Command::Amend(amend) = command else { return false };
         self.level >= Level::FOURTH && matches!(amend.subject, Subject::Project(_)) && amend.labels.is_empty()
     }
 
-    /// Whether it concerns only what is public, or shared with the actor.
+    /// Whether the command touches only what is public or shared with the actor.
     fn is_open(&self, actor: Actor, command: &Command) -> bool {
         let is_shared = |id| {
             let members = self.compute.images.get(&id).into_iter().flat_map(|it| it.settings.members.keys());
@@ -235,7 +237,7 @@ impl State {
         }
     }
 
-    /// What everybody needs approval for, members too.
+    /// Actions that need approval for everybody, including the project's members.
     fn project_need(&self, project: ProjectId, command: &Command) -> Option<(Guarded, String)> {
         let subject = subject_of(command);
         let title = self.title(subject);
@@ -313,14 +315,15 @@ impl State {
         })
     }
 
-    /// What only the city's rule guards.
+    /// Actions that only the city's rule guards.
     fn city_need(&self, command: &Command) -> Option<ApprovalNeed> {
         let subject = subject_of(command);
         let (action, subject, what) = match command {
             Command::SetTwoPersonRule(set) if set.project.is_none() => {
                 (Guarded::ChangeRule, subject, self.changed_rule(set)?)
             }
-            // Each attempt has another id.
+            // The description omits the token's id, which differs in each attempt and would never match an
+            // approval.
             Command::CreateJoinToken(_) => {
                 (Guarded::Grant, Subject::City, "invite a server, whose root is an administrator".into())
             }
@@ -384,7 +387,8 @@ impl State {
         ))
     }
 
-    /// One for each rule with a project whose data may then be in the country, or stay there longer.
+    /// The approvals needed to change a country's legal basis: one for each rule with a project whose data
+    /// may then be in that country, or stay there longer.
     fn legal_basis_needs(&self, set: SetLegalBasis) -> Vec<ApprovalNeed> {
         let SetLegalBasis { country, basis } = set;
         let (before, after) = (
@@ -421,7 +425,8 @@ pub(crate) fn unamended(command: &Command) -> &Command {
     }
 }
 
-/// Whether an administrator may do it to any project: it neither discloses nor destroys data.
+/// Whether an administrator may apply the command to any project, because it neither discloses nor destroys
+/// data.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn is_upkeep(command: &Command) -> bool {
     // Each step of an operation is guarded by itself, but a cancellation deletes.
@@ -433,7 +438,7 @@ fn is_upkeep(command: &Command) -> bool {
         Command::SetQuota(_) | Command::SetResourceQuota(_) | Command::ChangeEgress(_) | Command::SetVmPower(_)
         | Command::RebootVm(_) | Command::EvacuateVm(_) | Command::ReplacePrimary(_) | Command::RecordAttempt(_)
         | Command::MigrateVm(_) | Command::RequestApproval(_) | Command::DecideApproval(_) | Command::OpenEmergencyAccess(_)
-        // These have a need of their own when they loosen anything.
+        // These commands need a separate approval if they loosen a restriction.
         | Command::SetDataRules(_) | Command::SetDataClass(_) | Command::SetTrashRetention(_)
         | Command::SetTwoPersonRule(_) | Command::EraseProject(_)
     )

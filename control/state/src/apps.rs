@@ -22,17 +22,18 @@ use scp_model::{
 
 use crate::State;
 
-/// Compilers and package managers need more than most applications, in MiB.
+/// Memory of a build, in MiB. Compilers and package managers need more than most applications.
 pub const BUILD_MEMORY_MIB: u64 = 1024;
 
-/// What an instance of a release takes of its node.
+/// The resources that an instance of a release uses on its node.
 pub fn takes_of_instance(template: &Template, job: Job) -> Resources {
     let memory_mib = match job {
         Job::Build => template.memory_mib.max(BUILD_MEMORY_MIB),
         Job::Web(_) => template.total_memory_mib(),
         Job::Release => template.memory_mib,
         Job::Task(_) => template.memory_limits_mib().max().unwrap_or(template.memory_mib),
-        // It runs no tenant's program, and must fit beside the instance that it replaces.
+        // A stage job reserves no memory: it runs no tenant's program, and must fit beside the instance that
+        // it replaces.
         Job::Stage => 0,
     };
     Resources { memory_mib, ..Resources::default() }
@@ -43,7 +44,7 @@ pub fn local_share_of(template: &Template, job: Job) -> Option<ResourceId> {
     template.local_share().filter(|_| job != Job::Build)
 }
 
-/// An application with what is asked for, and what there is.
+/// An application's spec together with its status.
 #[derive(Debug, Clone, Copy)]
 pub struct AppRecord<'a> {
     pub resource: &'a Resource,
@@ -74,13 +75,13 @@ impl State {
         self.apps().flat_map(shares).collect()
     }
 
-    /// One in use, or in the trash.
+    /// Looks up an application, whether in use or in the trash.
     pub fn app(&self, id: ResourceId) -> Option<AppRecord<'_>> {
         let resource = self.resources.get(&ResourceKey { kind: Kind::App, id })?;
         Some(AppRecord { resource, spec: App::of(&resource.spec)?, status: self.apps.statuses.get(&id)? })
     }
 
-    /// Those in use.
+    /// All applications in use.
     pub fn apps(&self) -> impl Iterator<Item = AppRecord<'_>> {
         self.resources_of(Kind::App).filter_map(|resource| self.app(resource.id))
     }
@@ -100,7 +101,7 @@ impl State {
         self.spec_of::<AppSettings>(AppSettings::ID).unwrap_or(&DEFAULT)
     }
 
-    /// Where a site answers: its own routes first, and then its name below the city's domain.
+    /// A site's routes: its own first, and then its name below the city's domain.
     pub fn routes_of(&self, site: &Site) -> Vec<Route> {
         let domain = &self.app_settings().domain;
         let own = site

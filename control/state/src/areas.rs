@@ -31,22 +31,22 @@ use scp_model::{
 
 use crate::State;
 
-/// Who uses the city, and what each may have.
+/// Tables of the city's tenants and their entitlements.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct TenancyTables {
     pub departments: OrdMap<DepartmentId, Department>,
     pub projects: OrdMap<ProjectId, Project>,
     pub users: OrdMap<UserId, User>,
-    /// With what programs ask in the name of users.
+    /// Credentials with which API clients act for users.
     pub api_tokens: OrdMap<ApiTokenId, ApiToken>,
     pub keypairs: OrdMap<KeypairId, Keypair>,
-    /// Where a project may have another number of a kind than all.
+    /// Per-project overrides of the default quota of a resource kind.
     pub resource_quotas: OrdMap<(ProjectId, Kind), u64>,
-    /// By what users sort their things: whatever has a name can have some.
+    /// User-defined labels. Any object that has a name can have labels.
     pub labels: OrdMap<Subject, Arc<Labels>>,
     pub annotations: OrdMap<Subject, Arc<Annotations>>,
     pub directory: OrdMap<EntryKey, Arc<Registered>>,
-    /// The two-person rules of projects, and of the city (none).
+    /// The two-person rules of projects, and of the city under the key `None`.
     pub approvers: OrdMap<Option<ProjectId>, BTreeSet<UserId>>,
     /// Requests, approvals and emergency accesses, by their numbers.
     pub approvals: OrdMap<u64, Approval>,
@@ -68,24 +68,25 @@ pub struct ComputeTables {
     pub flavors: OrdMap<FlavorId, Flavor>,
     pub images: OrdMap<ImageId, Image>,
     pub vms: OrdMap<VmId, Vm>,
-    /// What VMs that were resized have where they are placed, until they start again.
+    /// The old sizes of resized VMs, which they keep on their current node until they start again.
     pub sizes: OrdMap<VmId, Resources>,
-    /// VMs of the first level whose disk is still a file of their server: it becomes a volume when they start again.
+    /// VMs from the first format level whose disk is still a local file on their server. The file becomes a
+    /// volume when the VM next starts.
     pub file_disks: OrdSet<VmId>,
     /// Flavors whose VMs get nested virtualisation, and the VMs that were made with one.
     pub nesting: OrdSet<Subject>,
-    /// Of images that are copies of other cities'.
+    /// Origins of the images that are copies from other cities.
     pub origins: OrdMap<ImageId, Origin>,
-    /// Those that start by UEFI; all others start by BIOS.
+    /// Images that boot with UEFI; all others boot with BIOS.
     pub uefi_images: OrdSet<ImageId>,
 }
 
-/// Where volumes and databases are, and what nodes have for them.
+/// Placement of volumes and databases, and the nodes' support for them.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StorageTables {
-    /// Where each volume is.
+    /// Placement and status of each volume.
     pub volumes: OrdMap<ResourceId, VolumeStatus>,
-    /// Where each database is, and who takes its writes.
+    /// Placement and status of each database, including its primary.
     pub databases: OrdMap<ResourceId, DatabaseStatus>,
     /// Which engines each node has, with their versions.
     pub engines: OrdMap<NodeId, BTreeMap<Engine, String>>,
@@ -99,31 +100,32 @@ pub struct AppTables {
     pub statuses: OrdMap<ResourceId, Arc<AppStatus>>,
     /// The node that answers at the router's floating IP. It may have been removed since.
     pub router_node: Option<NodeId>,
-    /// The roots that the city builds, for applications and databases.
+    /// The root file systems that the city builds for applications and databases.
     pub roots: OrdMap<RootSpec, BuiltRoot>,
 }
 
-/// Where data may be, is, and was.
+/// Tables of where data may be, where it is, and where it was.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ResidencyTables {
-    /// What projects say of their data; no entry: what [`DataRules`](scp_model::residency::DataRules) says by itself, which
-    /// forbids nothing.
+    /// The data rules of projects. Without an entry, the default
+    /// [`DataRules`](scp_model::residency::DataRules) apply, which forbid nothing.
     pub projects: OrdMap<ProjectId, Residency>,
     /// VMs, images, volumes and databases that declare a class of their own.
     pub data_classes: OrdMap<Subject, DataClass>,
-    /// Where an administrator knows the law better than the platform.
+    /// Administrators' overrides of the platform's legal basis for a country.
     pub legal_bases: OrdMap<Country, LegalBasis>,
-    /// What holds bytes on each node. See [`crate::residency`].
+    /// The objects that store data on each node. See [`crate::residency`].
     pub holdings: OrdMap<(NodeId, Holding), Held>,
-    /// What did, the oldest first.
+    /// Holdings that have ended, oldest first.
     pub past_holdings: Vector<PastHolding>,
-    /// What ended before is forgotten.
+    /// Holdings that ended before this time are forgotten.
     pub holdings_known_from: Timestamp,
     /// Copies that the city no longer manages, by their numbers.
     pub outside: OrdMap<u64, OutsideCopy>,
-    /// For each city whose treaty was left: when that treaty was offered, as its text has it.
+    /// For each city whose treaty was ended: the time at which that treaty was offered, as written in its
+    /// text.
     pub left_treaties: OrdMap<CityId, String>,
-    /// Who answers for the personal data in this city.
+    /// The city's data controller, who is responsible for its personal data.
     pub controller: Option<String>,
     /// Projects that are being erased, or were.
     pub erasures: OrdMap<ProjectId, ProjectErasure>,
@@ -133,11 +135,12 @@ pub struct ResidencyTables {
     pub hosted_vaults: OrdMap<Name, HostedVault>,
 }
 
-// Each comparison names all fields, so that a new table does not compile until it is compared or left out on purpose.
+// Each comparison names all fields, so that a new table does not compile until it is compared or deliberately
+// left out.
 
 impl State {
-    /// Whether the scheduler and the agents would see no difference from `before`, an earlier state of the same copy. A
-    /// comparison of pointers; it may miss that they are the same.
+    /// Whether the scheduler and the agents would see no difference from `before`, an earlier state of the
+    /// same copy. It compares pointers, so it may report equal states as different.
     pub fn has_machines_of(&self, before: &Self) -> bool {
         let Self {
             level,

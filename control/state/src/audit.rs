@@ -48,23 +48,24 @@ pub use self::{
 };
 use crate::State;
 
-/// What the audit log keeps of a command beside the command.
+/// Context that the audit log stores with a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditNote {
-    /// Name of the user or node that asked.
+    /// Name of the requesting user or node.
     pub who: Option<Name>,
-    /// Name of the API token that they asked with.
+    /// Name of the API token used for the request.
     pub token: Option<Name>,
     pub subject: Subject,
     pub name: Option<Name>,
-    /// Whose members may read it; none: it is the city's.
+    /// The project whose members may read the entry; `None` if it belongs to the city.
     pub project: Option<ProjectId>,
     pub result: Result<(), Rejection>,
     #[serde(default, with = "Since::<3>")]
     pub previous: Option<AuditPrevious>,
 }
 
-/// The value that a command replaces, with digests for its secrets. Readers compare the two, so the chain hashes no wording.
+/// The value that a command replaces, with digests in place of secrets. Readers derive the description of the
+/// change by comparing the two, so no wording is hashed into the audit chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditPrevious {
     CityRoles(BTreeSet<CityRole>),
@@ -72,24 +73,25 @@ pub enum AuditPrevious {
     Spec(Box<Spec>),
 }
 
-/// A link, as it is kept.
+/// A link of the audit chain, as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Audited {
     /// An encoded [`AuditNote`].
     pub note: Vec<u8>,
-    /// What the link holds instead of the log's proposal, if that has a secret.
+    /// Redacted proposal that the chain link holds instead of the original, if that contains a secret.
     pub redacted: Option<Vec<u8>>,
-    /// It raises the city to level 3. Earlier entries hold content, and their files must be able to expire without later ones.
+    /// The command raises the city to level 3, and starts a new audit file. Earlier entries hold unredacted
+    /// content, so their files must be able to expire separately.
     pub starts_file: bool,
     pub before: Chain,
     pub head: Digest,
 }
 
-/// The chain before a link.
+/// The state of the audit hash chain before the next entry is added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Chain {
     pub head: Digest,
-    /// From the second level on.
+    /// Whether the hashes also cover the notes, as they do from the second level on.
     pub covers_notes: bool,
 }
 
@@ -104,7 +106,7 @@ impl Chain {
         let link = Sha256::new().chain_update(self.head.0).chain_update(index.to_be_bytes());
         let link = match self.covers_notes {
             true => {
-                // With its length, so that no byte can pass from one to the other.
+                // Prefix the length, so that no byte can move between the proposal and the note.
                 let length = (proposal.len() as u64).to_be_bytes();
                 link.chain_update(length).chain_update(proposal).chain_update(note)
             }
@@ -115,7 +117,7 @@ impl Chain {
 }
 
 impl AuditNote {
-    /// What is known before a command is applied; its result is still missing.
+    /// Builds the note before a command is applied; the result is still missing.
     pub(crate) fn before(state: &State, proposal: &Proposal) -> Self {
         let who = match proposal.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => Subject::User(user),
@@ -149,7 +151,8 @@ impl AuditNote {
     }
 }
 
-/// What a link holds instead of a proposal with secrets: the audit log's files outlive them, and are copied for investigations.
+/// Returns a redacted copy of a proposal that has secrets, for the audit log. The log's files outlive the
+/// secrets, and are copied for investigations.
 pub(crate) fn redacted(level: Level, proposal: &Proposal) -> Option<Vec<u8>> {
     let emptied = redact::emptied(&proposal.command);
     let digested = match level >= Level::THIRD {
@@ -165,7 +168,7 @@ pub(crate) fn redacted(level: Level, proposal: &Proposal) -> Option<Vec<u8>> {
     )
 }
 
-/// What a command of a user or of root is about to replace.
+/// The value that a command of a user or of root is about to replace.
 fn previous(state: &State, proposal: &Proposal, command: &Command) -> Option<AuditPrevious> {
     if state.level < Level::THIRD || matches!(proposal.actor, Actor::Node(_) | Actor::Leader(_)) {
         return None;
@@ -185,7 +188,7 @@ fn previous(state: &State, proposal: &Proposal, command: &Command) -> Option<Aud
     })
 }
 
-/// A user's role in a project is that project's affair.
+/// The project that a command concerns. A user's role in a project concerns that project.
 fn concerned(command: &Command) -> Option<ProjectId> {
     let Command::UpdateUser(update) = command else { return None };
     let mut projects = update.grants.keys();
@@ -213,7 +216,7 @@ pub fn created(command: &Command) -> Option<(&Name, Option<ProjectId>)> {
     })
 }
 
-/// On what a command works.
+/// The object that a command acts on.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 pub fn subject_of(command: &Command) -> Subject {
     let resource = |kind, id| Subject::Resource(ResourceKey { kind, id });
@@ -311,12 +314,12 @@ fn restored_from_vault(report: &VaultReport) -> Option<ResourceKey> {
 }
 
 impl State {
-    /// To which project that belongs on which a command works; none: to the city, or it is not there.
+    /// The project of the object that a command acts on; `None` if it belongs to the city or does not exist.
     pub fn project_concerned(&self, command: &Command) -> Option<ProjectId> {
         self.project_of(subject_of(command))
     }
 
-    /// The present name of what is there, or in the trash, and has one.
+    /// The current name of a subject that exists or is in the trash, if it has one.
     pub fn name_of(&self, subject: Subject) -> Option<&Name> {
         match subject {
             Subject::City => self.city.as_ref().map(|it| &it.name),
@@ -334,7 +337,7 @@ impl State {
         }
     }
 
-    /// To which project something belongs; none: to the city.
+    /// The project that a subject belongs to; `None` if it belongs to the city.
     pub fn project_of(&self, subject: Subject) -> Option<ProjectId> {
         match subject {
             Subject::Project(id) => self.tenancy.projects.contains_key(&id).then_some(id),

@@ -53,12 +53,12 @@ pub struct Repository {
     pub objects: OrdMap<Subject, SavedStatus>,
     /// The backups that can be restored.
     pub catalog: OrdMap<Digest, Arc<CatalogEntry>>,
-    /// Snapshots that have left the catalog, and that the worker has yet to forget.
+    /// Snapshots that have left the catalog, and that the worker has yet to remove from the repository.
     pub expired: OrdSet<Digest>,
 }
 
 impl Repository {
-    /// A snapshot that is not known can be adopted.
+    /// Whether the state knows the snapshot. An unknown snapshot may be added to the catalog.
     pub fn knows(&self, snapshot: &Digest) -> bool {
         self.catalog.contains_key(snapshot) || self.expired.contains(snapshot)
     }
@@ -86,7 +86,7 @@ impl State {
         projects.map(|project| RepositoryKey { target: target.clone(), project }).collect()
     }
 
-    /// Why nothing may be sent to a repository. A project goes whole or not at all.
+    /// Why nothing may be sent to a repository. A project is sent entirely or not at all.
     pub fn bars_from_target(&self, key: &RepositoryKey, now: Timestamp) -> Option<Message> {
         let Some(target) = self.backups.targets.get(&key.target) else {
             return Some(message::unknown_target(&key.target));
@@ -155,7 +155,8 @@ impl State {
             .collect()
     }
 
-    /// The images of a repository's backup. One that has outlived its project is still subject to that project's rules.
+    /// The images that a repository's backup includes. An image that has outlived its project is still
+    /// subject to that project's rules.
     pub fn images_for_target(&self, key: &RepositoryKey, now: Timestamp) -> Vec<&Image> {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
         let held = self.images_to_back_up(key.project).filter(|it| !it.is_lost());
@@ -179,7 +180,8 @@ impl State {
         reaching.filter(|node| self.forbids_parts(&parts, self.location(node), now).is_none()).collect()
     }
 
-    /// The node that works on a repository. The last one stays for as long as it can, because it has restic's cache.
+    /// The node that works on a repository. The previous worker is kept for as long as possible, because it
+    /// has restic's cache.
     pub fn backup_worker(&self, key: &RepositoryKey, now: Timestamp) -> Option<NodeId> {
         let last = self.backups.repositories.get(key).and_then(|it| it.status.worker);
         let seed = key.project.map_or(0, |it| it.0.as_u64_pair().1.swap_bytes());

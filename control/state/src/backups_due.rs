@@ -11,7 +11,7 @@ use scp_model::{
 
 use crate::State;
 
-/// Somebody waits for an erasure, so a failure is retried sooner than a backup's.
+/// Retry delay of an erasure. It is shorter than a backup's, because a user is waiting.
 const ERASURE_RETRY_MS: u64 = 60_000;
 
 /// A volume that its schedule should back up now.

@@ -11,7 +11,7 @@ const FIRST: ResourceId = ResourceId::from_u128(0);
 const LAST: ResourceId = ResourceId::from_u128(u128::MAX);
 
 impl State {
-    /// All that is promised on a node, with that reserve and the units' overhead.
+    /// Everything allocated on a node, including the reserve for test restores and the units' overhead.
     pub fn allocated_on(&self, node: NodeId) -> Resources {
         let units = self.derived.allocated.get(&node).copied().unwrap_or_default();
         units.plus(self.database_reserve(node)).plus(self.overhead_on(node))
@@ -31,7 +31,7 @@ impl State {
         self.test_restore_reserve(node).plus(backups)
     }
 
-    /// For the largest database that has a member there.
+    /// Resources reserved for a test restore of the largest database that has a member on the node.
     pub(crate) fn test_restore_reserve(&self, node: NodeId) -> Resources {
         let seats = self.derived.seats.range((node, Unit::Member(FIRST))..=(node, Unit::Member(LAST)));
         let sizes = seats.filter_map(|(_, unit)| {
@@ -45,7 +45,8 @@ impl State {
         })
     }
 
-    /// What a member of that size takes of a node: its own resources, and what the reserve there grows by.
+    /// The resources that a member of this size needs on a node: its own, plus the growth of the node's
+    /// reserve.
     pub fn member_needs(&self, resources: Resources, node: Option<NodeId>) -> Resources {
         if self.level < Level::THIRD {
             return resources;

@@ -11,12 +11,12 @@ use scp_model::{
 
 use crate::State;
 
-/// Clients choose ids, so a chain of restores could be made a circle.
+/// Limit on the length of a chain of restores. Clients choose ids, so the chain could be made circular.
 const RESTORES_MAX: usize = 32;
 
 impl State {
-    /// The inner database that clients use by default. It is named after the database at the start of a chain of restores.
-    /// None: that database is gone.
+    /// The logical database that clients use by default. It is named after the original database in a chain
+    /// of restores; `None` if that database is gone.
     pub fn main_schema(&self, mut id: ResourceId) -> Option<&Name> {
         for _ in 0..RESTORES_MAX {
             let database = self.spec_of::<Database>(id)?;
@@ -55,7 +55,7 @@ impl State {
             && (database.may_be_alone() || status.confirmed().any(|node| is_up(&node)))
     }
 
-    /// What the member on a node is to do now.
+    /// The role that the member on `node` should have now.
     pub fn role_of(&self, id: ResourceId, node: NodeId) -> Option<Role> {
         let (database, status) = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id))?;
         if status.is_dormant {
@@ -72,7 +72,7 @@ impl State {
         });
         Some(match (status.primary, stops) {
             (Some(primary), _) => follows(primary),
-            // It stops first, and the others follow it to its end.
+            // The former primary stops first, and the others replicate it to the end of its log.
             (None, Some(former)) if former != node => Role::Replica { of: former, is_needed },
             (None, _) => Role::Halted,
         })
@@ -89,7 +89,7 @@ impl State {
         let acks = match (database.durability, staying.is_empty(), confirmed.is_empty()) {
             (Durability::Local, ..) => Acks::Primary,
             (_, false, _) => Acks::AnyOf(staying),
-            // Those who are to go are needed until somebody else has everything, or the primary suffices.
+            // Leaving members are needed until another member has caught up, or the primary suffices.
             (_, true, false) => Acks::AnyOf(confirmed.clone()),
             (_, true, true) if may_be_alone => Acks::Joining(others.iter().filter(stays).copied().collect()),
             (_, true, true) => Acks::AnyOf(BTreeSet::new()),
@@ -99,7 +99,7 @@ impl State {
         Role::Primary { is_new, acks, confirmed, others, may_be_alone }
     }
 
-    /// The version of an engine that a node has; none: it has not.
+    /// The version of an engine on a node; `None` if the node lacks the engine.
     pub fn engine_on(&self, node: NodeId, engine: Engine) -> Option<&str> {
         self.storage.engines.get(&node)?.get(&engine).map(String::as_str)
     }

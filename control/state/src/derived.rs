@@ -14,51 +14,50 @@ use scp_model::{
 
 use crate::{NameScope, State, Usage, overhead::overhead_mib, resources::index::ResourceIndex};
 
-/// Indices and sums.
+/// Indexes and totals derived from the tables.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Derived {
-    /// What each project has, for its quota. One entry a project.
+    /// Quota usage, with one entry per project.
     pub usage: OrdMap<ProjectId, Usage>,
-    /// What is promised on each node: placements and evictions that are not fulfilled yet. One entry a
-    /// node.
+    /// Resources allocated on each node, for placements and for unfulfilled evictions. One entry per node.
     pub allocated: OrdMap<NodeId, Resources>,
-    /// What of that is on disks that were added for volumes, in MiB; no entry: nothing.
+    /// The part of that allocation on disks that were added for volumes, in MiB; no entry means none.
     pub on_disks: OrdMap<(NodeId, DiskId), u64>,
     /// The [memory overhead](crate::overhead) of the units on each node that has any.
     pub overhead_mib: OrdMap<NodeId, u64>,
-    /// What is placed on each node.
+    /// The units placed on each node.
     pub seats: OrdSet<(NodeId, Unit)>,
-    /// VMs that wait for a placement, with since when: those that wait longest first.
+    /// VMs that wait for a placement, ordered by when they began to wait.
     pub pending: OrdSet<(Timestamp, VmId)>,
     /// VMs with a live migration that is not handed over yet.
     pub migrating: OrdSet<VmId>,
     /// Placed members of each anti-affinity group, by node.
     pub groups: OrdSet<(ProjectId, Name, NodeId, VmId)>,
-    /// The same for affinity groups.
+    /// Placed members of each affinity group, by node.
     pub affinity_groups: OrdSet<(ProjectId, Name, NodeId, VmId)>,
     /// The evictions, by unit.
     pub evictions_of: OrdSet<(Unit, NodeId)>,
     /// Names in use, each within its scope.
     pub names: OrdMap<(NameScope, Name), Subject>,
-    /// Hardware addresses in use.
+    /// MAC addresses in use.
     pub macs: OrdMap<[u8; 6], VmId>,
-    /// How many VMs start from each image; no entry: none.
+    /// How many VMs are based on each image; no entry means none.
     pub image_users: OrdMap<ImageId, u64>,
-    /// How many units on a node stand on an image; no entry: none.
+    /// How many units on a node are based on an image; no entry means none.
     pub image_users_on: OrdMap<(ImageId, NodeId), u64>,
-    /// Where a unit stands on an image of which there is no copy, and none on its way.
+    /// Nodes on which a unit needs an image that has no replica there, not even an assigned one.
     pub copies_missing: OrdSet<(ImageId, NodeId)>,
-    /// Whole copies on nodes where nothing stands on them.
+    /// Complete image replicas on nodes where nothing uses them.
     pub copies_idle: OrdSet<(ImageId, NodeId)>,
-    /// Volumes that have fewer or more replicas than they are to have.
+    /// Volumes that have fewer or more replicas than desired.
     pub volumes_to_adjust: OrdSet<ResourceId>,
-    /// The instance that each of its ports belongs to.
+    /// The instance that owns each instance port.
     pub instance_ports: OrdMap<ResourceId, InstanceKey>,
     pub resources: ResourceIndex,
 }
 
-/// Entries of the large indices, gathered first: put in in their order each falls beside the one before, where the
-/// order of the tables would lead all over the index.
+/// Entries for the large indexes, collected first so that they can be inserted in sorted order. That is
+/// faster, because inserting in table order would jump all over each index.
 #[derive(Default)]
 struct Gathered {
     names: Vec<((NameScope, Name), Subject)>,
@@ -90,7 +89,7 @@ impl Gathered {
     }
 }
 
-/// Forgets everything derived and counts it again from the tables.
+/// Discards all derived data and recomputes it from the tables.
 pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
     state.derived = Derived {
         usage: state.tenancy.projects.keys().map(|id| (*id, Usage::default())).collect(),
@@ -99,7 +98,7 @@ pub(crate) fn rebuild(state: &mut State) -> Result<(), String> {
     };
     let mut gathered = Gathered::default();
     tenancy(state, &mut gathered)?;
-    // First: what a VM takes depends on its disk.
+    // Resources come first, because a VM's allocation depends on its disk.
     for resource in state.resources.clone().values() {
         let scope = NameScope::Resources(resource.spec.kind(), resource.project);
         if !resource.is_trashed() {
@@ -233,17 +232,17 @@ fn apps(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
     Ok(())
 }
 
-/// What a copy of a volume takes of its node.
+/// The resources that a replica of a volume uses on its node.
 pub(crate) fn takes_of_replica(volume: &Volume) -> Resources {
     Resources { disk_mib: volume.size_mib, ..Resources::default() }
 }
 
-/// To be called whenever a volume's replicas, or how many there are to be, changed.
+/// Call this whenever a volume's replicas, or their desired number, have changed.
 pub(crate) fn settle_replicas(state: &mut State, id: ResourceId) {
     let wanted = state.spec_of::<Volume>(id).map_or(0, |volume| usize::from(volume.replicas));
     let status = state.storage.volumes.get(&id);
     let has = status.map_or(0, |status| status.replicas.len());
-    // Of what is lost nothing can be copied.
+    // Leave out a lost volume, because it has no replica to copy from.
     match has != wanted && !status.is_some_and(VolumeStatus::is_lost) {
         true => state.derived.volumes_to_adjust.insert(id),
         false => state.derived.volumes_to_adjust.remove(&id),
@@ -257,7 +256,8 @@ fn allocate(state: &mut State, node: NodeId, unit: Unit, takes: Resources) -> Re
     Ok(())
 }
 
-/// Of what is promised on a disk, so much goes and so much comes. What is on a system disk is counted with its node alone.
+/// Subtracts `less` from an added disk's allocation, and adds `more`. A system disk has no entry of its own:
+/// its allocations count only towards the node's total.
 pub(crate) fn promise_on(state: &mut State, place: (NodeId, Option<DiskId>), less: u64, more: u64) {
     let (node, Some(disk)) = place else { return };
     let promised = state.derived.on_disks.get(&(node, disk)).copied().unwrap_or_default();
@@ -267,13 +267,13 @@ pub(crate) fn promise_on(state: &mut State, place: (NodeId, Option<DiskId>), les
     };
 }
 
-/// A VM's place among those that wait, if it waits.
+/// A VM's key in the set of pending VMs, if it is pending.
 pub(crate) fn wait_of(vm: &Vm) -> Option<(Timestamp, VmId)> {
     let waits = vm.placement.is_none() && vm.status.phase == VmPhase::Pending;
     waits.then_some((vm.status.since, vm.id))
 }
 
-/// The unit is on the node: by node, by group, by image.
+/// Adds a placed unit to the indexes by node, by group and by image.
 pub(crate) fn seat(state: &mut State, unit: Unit, node: NodeId) {
     insert_seat(state, unit, node);
     seat_beside(state, unit, node);
@@ -343,7 +343,7 @@ fn seat_beside(state: &mut State, unit: Unit, node: NodeId) {
     }
 }
 
-/// The unit is on the node no more.
+/// Removes a unit from the indexes of its node.
 pub(crate) fn unseat(state: &mut State, unit: Unit, node: NodeId) {
     if state.derived.seats.remove(&(node, unit)).is_some() {
         match state.derived.overhead_mib[&node] - overhead_mib(unit) {
@@ -362,7 +362,7 @@ pub(crate) fn unseat(state: &mut State, unit: Unit, node: NodeId) {
     }
 }
 
-/// One unit on the node needs the image no more.
+/// Records that one unit on the node no longer needs the image.
 pub(crate) fn stop_using_image(state: &mut State, image: ImageId, node: NodeId) {
     let users = state.derived.image_users_on.get_mut(&(image, node)).expect("an image in use has its count");
     *users -= 1;
@@ -372,7 +372,8 @@ pub(crate) fn stop_using_image(state: &mut State, image: ImageId, node: NodeId) 
     }
 }
 
-/// To be called whenever a copy, or whether something stands on it, changed.
+/// Updates the indexes of missing and idle image replicas. Call this whenever the node's replica of the
+/// image, or its use by units, changes.
 pub(crate) fn settle_copy(state: &mut State, image: ImageId, node: NodeId) {
     let status = state.compute.images.get(&image).and_then(|image| image.replicas.get(&node));
     let used = state.derived.image_users_on.contains_key(&(image, node));

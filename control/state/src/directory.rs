@@ -39,7 +39,8 @@ impl State {
         })
     }
 
-    /// The ids of the directory's roles that a user has in a project. They grant nothing in the city.
+    /// The ids of the directory's roles that a user has in a project. Only other services interpret them:
+    /// they grant nothing in the city.
     pub fn extra_roles(&self, user: UserId, project: ProjectId) -> BTreeSet<&str> {
         let here = self.assignments_of(user).filter(|it| it.project_id == project);
         here.map(|it| it.role_id.as_str()).collect()

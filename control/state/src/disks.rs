@@ -20,7 +20,7 @@ use scp_model::{
 
 use crate::State;
 
-/// What is not promised yet on each disk of a node that takes anything.
+/// Unallocated space on each disk of a node that accepts data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rooms {
     pub system_mib: u64,
@@ -28,13 +28,13 @@ pub struct Rooms {
 }
 
 impl Rooms {
-    /// Where a copy goes: to the added disk with most room, or to the system disk.
+    /// Chooses the disk for a replica: the added disk with the most free space, or the system disk.
     fn choose(&self, size_mib: u64) -> Option<DiskId> {
         let fits = self.added.iter().filter(|(_, free)| *free >= size_mib);
         fits.max_by_key(|(disk, free)| (*free, Reverse(*disk))).map(|(disk, _)| *disk)
     }
 
-    /// Gives room for a copy away; the most that there is on one disk, if that does not suffice.
+    /// Allocates space for a replica. If no disk has enough, returns the most that one disk has.
     pub fn take(&mut self, size_mib: u64) -> Result<(), u64> {
         let chosen = self.choose(size_mib);
         let added = self.added.iter_mut().find(|(disk, _)| Some(*disk) == chosen);
@@ -54,34 +54,34 @@ impl State {
         disks.map(|((_, id), disk)| (*id, disk))
     }
 
-    /// What copies may take of an added disk in all.
+    /// Total space of an added disk that replicas may use.
     pub fn offered_on(&self, disk: &Disk) -> u64 {
         self.overcommit.of(Resources { disk_mib: disk.seen.size_mib, ..Resources::default() }).disk_mib
     }
 
-    /// What is promised to copies on an added disk.
+    /// Space allocated to replicas on an added disk.
     pub fn promised_on(&self, node: NodeId, disk: DiskId) -> u64 {
         self.derived.on_disks.get(&(node, disk)).copied().unwrap_or_default()
     }
 
-    /// What may be promised of a node's system disk, its memory and its processors.
+    /// The allocatable system disk space, memory and processors of a node.
     pub fn offered_by_system(&self, node: &Node) -> Resources {
         self.overcommit.of(node.profile.capacity.minus(node.profile.reserved))
     }
 
-    /// What may be promised of a node in all.
+    /// A node's total allocatable resources.
     pub fn offered(&self, node: &Node) -> Resources {
         let added = self.disks_on(node.id).filter(|(_, disk)| disk.takes_copies());
         let disk_mib = added.map(|(_, disk)| self.offered_on(disk)).sum();
         self.offered_by_system(node).plus(Resources { disk_mib, ..Resources::default() })
     }
 
-    /// What of a node may still be promised: overcommitted capacity less reserve and allocations.
+    /// A node's unallocated resources: overcommitted capacity less reserve and allocations.
     pub fn free(&self, node: &Node) -> Resources {
         self.free_beside(node, self.derived.allocated.get(&node.id).copied().unwrap_or_default())
     }
 
-    /// The same for who knows already what is allocated there.
+    /// Like `free`, for a caller that already knows the node's allocations.
     pub fn free_beside(&self, node: &Node, allocated: Resources) -> Resources {
         let allocated = allocated.plus(self.database_reserve(node.id)).plus(self.overhead_on(node.id));
         let Some(rooms) = self.rooms(node, allocated) else { return self.offered(node).minus(allocated) };
@@ -90,7 +90,7 @@ impl State {
         Resources { disk_mib, ..self.offered(node).minus(allocated) }
     }
 
-    /// None: it has its system disk alone.
+    /// Unallocated space on each of a node's disks; `None` if the node has only its system disk.
     fn rooms(&self, node: &Node, allocated: Resources) -> Option<Rooms> {
         self.disks_on(node.id).next()?;
         let promised = self.derived.on_disks.range(whole(node.id));
@@ -112,24 +112,24 @@ impl State {
         Some(Rooms { system_mib: offered.saturating_sub(on_system), added })
     }
 
-    /// What is free on each disk of a node that has more than one.
+    /// Free space on each disk of a node that has more than one.
     pub fn rooms_on(&self, node: &Node) -> Option<Rooms> {
         self.rooms(node, self.allocated_on(node.id))
     }
 
-    /// What is free where images are.
+    /// Free space on the system disk, which stores the images.
     pub fn free_on_system(&self, node: &Node) -> u64 {
         self.rooms_on(node).map_or_else(|| self.free(node).disk_mib, |rooms| rooms.system_mib)
     }
 
-    /// What is free on one disk of a node; none: on its system disk.
+    /// Free space on one disk of a node; `None` selects the system disk.
     pub(crate) fn free_on(&self, node: &Node, disk: Option<DiskId>) -> u64 {
         let Some(id) = disk else { return self.free_on_system(node) };
         let offered = self.storage.disks.get(&(node.id, id)).map_or(0, |disk| self.offered_on(disk));
         offered.saturating_sub(self.promised_on(node.id, id))
     }
 
-    /// On which disk of a node a new replica or member is created; none: on its system disk.
+    /// The disk of a node on which a new replica or member is created; `None` for the system disk.
     pub(crate) fn disk_for(&self, unit: Unit, node: NodeId, size_mib: u64) -> Option<DiskId> {
         let known = self.nodes.get(&node)?;
         let mut rooms = self.rooms_on(known)?;
@@ -167,7 +167,7 @@ impl State {
         self.storage.disks.get(&(node, disk?))?.san.as_ref()
     }
 
-    /// The SANs on which other nodes have a unit.
+    /// The SANs on which nodes other than `node` store the unit.
     fn sans_beside(&self, unit: Unit, node: NodeId) -> BTreeSet<&Name> {
         let others = self.disks_of(unit).into_iter().filter(|(other, _)| *other != node);
         others.filter_map(|(other, disk)| self.san_of(other, disk)).collect()
@@ -197,7 +197,7 @@ impl State {
         })
     }
 
-    /// Databases that have a member on a disk of a node; none: on its system disk.
+    /// Databases that have a member on a disk of a node; `None` selects the system disk.
     pub fn members_on(&self, node: NodeId, disk: Option<DiskId>) -> impl Iterator<Item = ResourceId> + '_ {
         self.units_on(node).filter_map(move |unit| {
             let Unit::Member(id) = unit else { return None };
@@ -205,13 +205,13 @@ impl State {
         })
     }
 
-    /// Whether a copy can be read and written: its node is up, and its disk is there.
+    /// Whether a replica can be read and written: its node is up, and its disk is present.
     pub fn is_there(&self, node: NodeId, replica: &Replica) -> bool {
         let disk = replica.disk.and_then(|disk| self.storage.disks.get(&(node, disk)));
         self.nodes.get(&node).is_some_and(Node::is_up) && disk.is_none_or(|disk| disk.faulty_since.is_none())
     }
 
-    /// Volumes that have a copy on an added disk.
+    /// Volumes that have a replica on an added disk.
     pub fn copies_on(&self, node: NodeId, disk: DiskId) -> impl Iterator<Item = (ResourceId, &VolumeStatus)> {
         self.units_on(node).filter_map(move |unit| {
             let Unit::Replica(volume) = unit else { return None };
@@ -221,7 +221,7 @@ impl State {
     }
 }
 
-/// Keys of everything on the disks of a node.
+/// The key range of all disks of a node.
 fn whole(node: NodeId) -> std::ops::RangeInclusive<(NodeId, DiskId)> {
     (node, DiskId::from_u128(0))..=(node, DiskId::from_u128(u128::MAX))
 }

@@ -37,7 +37,7 @@ impl fmt::Display for EvacuationHold {
 }
 
 impl State {
-    /// The hold that ends last, if any is in effect.
+    /// The hold on a node's evacuation that ends last, if any is in effect.
     pub fn evacuation_hold(&self, node: &Node, now: Timestamp) -> Option<EvacuationHold> {
         let Liveness::Down { since, .. } = node.liveness else { return None };
         let delay_ms = u64::from(self.settings.evacuation_delay_s) * 1000;

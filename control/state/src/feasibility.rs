@@ -21,24 +21,24 @@ use crate::{
     residency::Part,
 };
 
-/// What a node has to give, as the asker sees it: the state as it is, or a round of planning in its middle.
+/// A node's capacity as the caller sees it: in the current state, or in the middle of a planning round.
 #[derive(Debug, Clone, Copy)]
 pub struct Room {
-    /// What may be promised in all.
+    /// Total allocatable resources.
     pub offered: Resources,
-    /// What is not promised yet.
+    /// Resources that are not allocated yet.
     pub free: Resources,
 }
 
 impl Room {
-    /// As the state is.
+    /// The node's capacity in the current state.
     pub fn of(state: &State, node: &Node) -> Self {
         Self { offered: state.offered(node), free: state.free(node) }
     }
 }
 
-/// The first check that a node does not pass for a VM; none: the VM may be bound there. `rival` finds another VM of its
-/// anti-affinity group on the node.
+/// The first check that a node fails for a VM; `None` if the VM may be bound there. `rival` finds another VM
+/// of its anti-affinity group on the node.
 pub fn obstacle<'a>(
     state: &State,
     vm: &Vm,
@@ -52,14 +52,15 @@ pub fn obstacle<'a>(
         .or_else(|| misfit(vm, node, rival))
         .or_else(|| separation(state, vm, node))
         .or_else(|| shortage(needs, room))
-        // Where it is placed it has its room.
+        // Require no system disk space on the node where the VM is already placed, because it is allocated
+        // there.
         .or_else(|| {
             let on_system = if vm.node() == Some(node.id) { 0 } else { state.takes(vm).disk_mib };
             fits_on_no_disk(state, node, on_system, state.unplaced(vm))
         })
 }
 
-/// The same for a copy of a volume.
+/// The first check that a node fails for a replica of a volume.
 pub fn obstacle_of_replica(
     state: &State,
     id: ResourceId,
@@ -75,12 +76,12 @@ pub fn obstacle_of_replica(
         .or_else(|| state.obstacle_of_fill(id, volume.size_mib, node))
 }
 
-/// The same for a copy of an image, which takes nothing that is promised.
+/// The first check that a node fails for a replica of an image, which needs no allocation.
 pub fn obstacle_of_image(state: &State, image: ImageId, node: &Node) -> Option<Obstacle> {
     ban(state, Holding::Image(image), node).or_else(|| (!node.is_up()).then_some(Obstacle::Down))
 }
 
-/// The same for an image that is to be made there.
+/// The data policy clause that forbids creating a new image on a node, if any.
 pub fn ban_of_new_image(
     state: &State,
     project: ProjectId,
@@ -92,13 +93,13 @@ pub fn ban_of_new_image(
     Some(Obstacle::Residency { country: node.profile.country, forbidden })
 }
 
-/// The clause that keeps its data from a node, whatever else may be said of that.
+/// The policy clause that bars a holding from a node, regardless of other obstacles.
 pub fn ban(state: &State, holding: Holding, node: &Node) -> Option<Obstacle> {
     let forbidden = state.forbids(holding, node, state.time)?;
     Some(Obstacle::Residency { country: node.profile.country, forbidden })
 }
 
-/// The same for a member of a database.
+/// The first check that a node fails for a member of a database.
 pub fn obstacle_of_member(
     state: &State,
     id: ResourceId,
@@ -138,7 +139,7 @@ pub fn obstacle_of_member(
         })
 }
 
-/// The same for an instance of a release, which takes so much.
+/// The first check that a node fails for an instance of a release, given the resources that it needs.
 pub fn obstacle_of_instance(
     state: &State,
     app: ResourceId,
@@ -150,8 +151,8 @@ pub fn obstacle_of_instance(
     ban_of_app(state, app, node).or_else(|| refusal(node)).or_else(|| lack(state, program, needs, node, room))
 }
 
-/// The same for one job of a release. The server of a persistent application takes its jobs although it is cordoned, because
-/// they can run nowhere else.
+/// The first check that a node fails for one job of a release. The server of a persistent application accepts
+/// its jobs even when cordoned, because they can run nowhere else.
 pub fn obstacle_of_job(
     state: &State,
     app: ResourceId,
@@ -163,14 +164,14 @@ pub fn obstacle_of_job(
     let is_home = local_share_of(template, job).is_some_and(|share| state.server_of(share) == Some(node.id));
     let refused = || refusal(node).filter(|it| !(is_home && *it == Obstacle::Cordoned));
     let needs = takes_of_instance(template, job);
-    // Otherwise an application on a full server could not be pushed.
+    // Ignore existing allocations for a stage job, or an application on a full server could not be pushed.
     let room = if job == Job::Stage { Room { free: room.offered, ..room } } else { room };
     ban_of_app(state, app, node)
         .or_else(refused)
         .or_else(|| lack(state, &template.program, needs, node, room))
 }
 
-/// The runtime or the capacity that a node lacks for an instance.
+/// The runtime or the capacity that a node lacks for an instance, if any.
 fn lack(state: &State, program: &Program, needs: Resources, node: &Node, room: Room) -> Option<Obstacle> {
     let has_root = state.archive_for(program).is_some();
     let runtime = if has_root { Runtime::Oci } else { program.runtime };
@@ -195,7 +196,7 @@ fn no_root(node: &Node, root: &RootSpec) -> Obstacle {
     }
 }
 
-/// The clause that keeps an application's instances, and its requests, from a node.
+/// The data policy clause that bars an application's instances, and its requests, from a node.
 pub fn ban_of_app(state: &State, app: ResourceId, node: &Node) -> Option<Obstacle> {
     ban(state, Holding::Unit(Unit::Instance(InstanceKey { app, epoch: Epoch(0) })), node)
 }
@@ -218,7 +219,7 @@ pub fn obstacle_of_share_server(state: &State, volume: ResourceId, node: &Node) 
         .or_else(|| (!has_server_programs(state, volume, node)).then(missing))
 }
 
-/// Why a node takes nothing at all. A draining node is cordoned too; the drain is the reason.
+/// Why a node accepts nothing at all. A draining node is cordoned too; the drain is reported as the reason.
 pub fn refusal(node: &Node) -> Option<Obstacle> {
     if !node.is_up() {
         return Some(Obstacle::Down);
@@ -243,8 +244,9 @@ fn misfit<'a>(vm: &Vm, node: &Node, rival: impl FnOnce() -> Option<&'a Vm>) -> O
     rival().map(|rival| Obstacle::AntiAffinity { group: group.clone(), vm: rival.spec.name.clone() })
 }
 
-/// Whether the VM's affinity group is on other nodes. A member does not count on a node that it has to leave, so that the
-/// group can fail over or be drained: the first member to be placed again determines the node.
+/// An obstacle if the VM's affinity group is on other nodes. Members on nodes that they have to leave are
+/// ignored, so that the group can fail over or be drained: the first member to be placed again determines the
+/// node.
 fn separation(state: &State, vm: &Vm, node: &Node) -> Option<Obstacle> {
     let group = vm.spec.affinity.as_ref()?;
     let key = |node: u64, id: u128| (vm.spec.project, group.clone(), NodeId(node), VmId::from_u128(id));
@@ -258,7 +260,7 @@ fn separation(state: &State, vm: &Vm, node: &Node) -> Option<Obstacle> {
     Some(Obstacle::Affinity { group: group.clone(), vm: state.compute.vms.get(mate)?.spec.name.clone() })
 }
 
-/// What a node has too little of.
+/// The resource that a node has too little of, if any.
 pub fn shortage(needs: Resources, Room { offered, free }: Room) -> Option<Obstacle> {
     if scp_mutant::on("capacity-ignored") {
         return None;
@@ -274,8 +276,8 @@ pub fn shortage(needs: Resources, Room { offered, free }: Room) -> Option<Obstac
     (needs > free).then_some(Obstacle::Disk { needs, free, total })
 }
 
-/// What would have to be on one disk, and on which there is not enough room, though there may be on all together: files of the
-/// system disk, and copies of volumes of these sizes.
+/// Checks each disk separately: all disks together may have room although an item fits on no single disk. The
+/// items are the files of the system disk, and volume replicas of these sizes.
 fn fits_on_no_disk(
     state: &State,
     node: &Node,

@@ -15,7 +15,7 @@ impl State {
         self.storage.volumes.get(&volume)?.fill
     }
 
-    /// A fill that the VM waits for.
+    /// The restore in progress on one of the VM's volumes, if any. The VM is not placed until it ends.
     pub fn fill_of_vm(&self, vm: VmId) -> Option<Fill> {
         self.volumes_of(vm).find_map(|(volume, _)| self.fill_of(volume.id))
     }
@@ -31,7 +31,8 @@ impl State {
         self.storage.volumes.get(&volume)?.restored_mib
     }
 
-    /// Whether a fill gets no replica yet: its amount of data is unknown, or the head of discarded contents may still write.
+    /// Whether a volume that is being restored must not get replicas yet, because the amount of data is
+    /// unknown or the head of its discarded contents may still write.
     pub fn fill_defers_replicas(&self, volume: ResourceId) -> bool {
         self.fill_of(volume)
             .is_some_and(|it| it.source.is_none() || self.holdout(Unit::Head(volume)).is_some())
@@ -42,8 +43,8 @@ impl State {
             .map_or(Ok(()), |it| Err(message::volume_is_restoring(it.operation).invalid("volume")))
     }
 
-    /// Checks that some server can take a replica with this much data. The volume need not exist yet. `measured_mib` is the
-    /// free space of a disk (none: the system disk), if the caller knows it.
+    /// Checks that some server can take a replica with this much data. The volume need not exist yet.
+    /// `measured_mib` is the free space of a disk (`None` for the system disk), if the caller knows it.
     pub fn check_space_for_fill(
         &self,
         volume: ResourceId,
@@ -74,7 +75,7 @@ impl State {
         }
     }
 
-    /// The data that a new replica must have space for; none: the volume is not being filled.
+    /// The amount of data that a new replica must have space for; `None` if the volume is not being restored.
     pub(crate) fn fill_data_mib(&self, volume: ResourceId) -> Option<u64> {
         self.fill_of(volume).and(self.restored_mib(volume))
     }
@@ -96,7 +97,8 @@ impl State {
         added.chain([None]).filter(|disk| self.free_on(node, *disk) >= size_mib).collect()
     }
 
-    /// In MiB. It is an upper bound: the state does not know how much guests have written.
+    /// The space available for the volume's data, in MiB. It is an upper bound: the state does not know how
+    /// much guests have written.
     pub(crate) fn space_for_data(&self, volume: ResourceId, node: &Node, disk: Option<DiskId>) -> u64 {
         let size_mib = match disk {
             Some(id) => self.storage.disks.get(&(node.id, id)).map_or(0, |it| it.seen.size_mib),

@@ -18,13 +18,14 @@ use scp_model::{
 use crate::State;
 
 impl State {
-    /// Whether the volume is encrypted, has an image, and is subject to all data rules of that image by itself.
+    /// Whether the volume may copy its image's data into its replicas. It must be encrypted, have an image,
+    /// and already be subject to all of that image's data rules.
     fn may_flatten(&self, project: Option<ProjectId>, id: ResourceId, volume: &Volume) -> bool {
         let parts = project.map(|project| self.volume_parts(project, id, volume)).unwrap_or_default();
         let [own, image] = parts[..] else { return false };
         let is_free =
             image.class == Some(DataClass::Public) || !self.residency.projects.contains_key(&image.project);
-        // Without a class, it has the most sensitive one of its project.
+        // A volume without a class has its project's most sensitive class.
         let is_covered = own.class.is_none() || image.class.is_some_and(|class| Some(class) <= own.class);
         volume.is_encrypted && (is_free || own.project == image.project && is_covered)
     }
@@ -65,7 +66,8 @@ impl State {
         }
         let is_allowed = match (before.map_or(Flattening::Off, |before| before.flattening), asked.flattening)
         {
-            // The request also encrypts the volume, which must not fail because of this.
+            // Skip the flattening instead of refusing: the same request also encrypts the volume, which must
+            // still succeed.
             (Flattening::Off, Flattening::InProgress) if !self.may_flatten(project, id, asked) => {
                 return Ok(Flattening::Off);
             }

@@ -35,7 +35,7 @@ pub fn check(state: &State) -> Verdict {
     ring_and_requests_are_whole(state)
 }
 
-/// All but the recount: for a state whose derived parts were counted a moment ago.
+/// Checks everything except the recount, for a state whose derived data was just rebuilt.
 pub(crate) fn check_recounted(state: &State) -> Verdict {
     records_refer_soundly(state)?;
     ring_and_requests_are_whole(state)
@@ -61,14 +61,15 @@ fn records_refer_soundly(state: &State) -> Verdict {
     city_can_be_run(state)
 }
 
-/// Up to this many records debug builds check all tables after every command.
+/// Up to this many records, debug builds check all tables after every command.
 const FULL_CHECK_RECORDS_MAX: usize = 200;
-/// Up to this many, and with the ring and the request table, at every 1,024th command.
+/// Up to this many records, all tables, including the event ring and the request table, are checked at every
+/// 1,024th command.
 const RARE_CHECK_RECORDS_MAX: usize = 10 * FULL_CHECK_RECORDS_MAX;
 const RARE_CHECK_EVERY: u64 = 1024;
 
-/// What debug builds check after every command: all tables when they are small, else one node and its
-/// VMs, another at each index. A test with a large state is not to spend its time here.
+/// The check that debug builds run after every command: all tables if they are small, otherwise one node and
+/// its VMs, a different one at each index. A test with a large state should not spend its time here.
 pub fn check_sampled(state: &State) -> Verdict {
     let machines =
         state.nodes.len() + state.compute.vms.len() + state.evictions.len() + state.compute.images.len();
@@ -210,7 +211,7 @@ fn placements_are_sound(state: &State) -> Verdict {
         }
     }
     for eviction in state.evictions.values().filter(|eviction| eviction.vm().is_some()) {
-        // One VM's evictions are of different grants, and so are different VMs'.
+        // No two evictions share an epoch, whether of the same VM or of different VMs.
         let new = epochs.insert(eviction.epoch);
         ensure(new, || format!("{:?} of evicted {} was granted twice", eviction.epoch, eviction.unit))?;
     }

@@ -14,14 +14,14 @@ fn is_encrypted(resource: &Resource) -> bool {
     match &resource.spec {
         Spec::Volume(volume) => volume.is_encrypted,
         Spec::Database(database) => database.encryption.is_on(),
-        // Its key is wrapped.
+        // A schedule needs its project's key, which wraps the schedule's own key.
         Spec::BackupSchedule(_) => true,
         _ => false,
     }
 }
 
 impl State {
-    /// None: the volume is not encrypted.
+    /// Returns `None` if the volume is not encrypted.
     pub fn key_of_volume(&self, id: ResourceId) -> Option<KeyName> {
         let volume = self.resources.get(&ResourceKey { kind: Kind::Volume, id })?;
         Some(KeyName { project: volume.project.filter(|_| is_encrypted(volume))?, resource: id })
@@ -50,7 +50,7 @@ impl State {
         })
     }
 
-    /// That something can be encrypted from now on.
+    /// Checks that the city can encrypt new data.
     pub(crate) fn can_encrypt(&self) -> Result<(), Rejection> {
         let why = "the city has no recovery code yet. An administrator creates one: scpctl encryption enable";
         let refused = || Rejection::Invalid { field: "encrypted".into(), why: why.into() };

@@ -24,16 +24,16 @@ use scp_model::{
 
 use crate::State;
 
-/// Whoever has been down for less, in milliseconds, may just be restarting, and come back with the release that it had: a
-/// large server tests its memory for minutes before it starts.
+/// How long a node must be down, in milliseconds, before the format level may rise without it. Until then it
+/// may just be restarting with its old release: a large server tests its memory for minutes.
 pub const ABSENCE_MS_MIN: u64 = 10 * 60 * 1000;
 
-/// Whether a node can read what is written at a level. The first one is known to all.
+/// Whether a node can read what is written at a level. All nodes can read the first level.
 pub fn knows(node: &Node, level: Level) -> bool {
     level == Level::FIRST || node.profile.protocol >= level.0
 }
 
-/// Whether a node counts when it is asked what the city can read.
+/// Whether the node's release limits the city's format level. A node that has been down for long does not.
 fn is_present(node: &Node, now: Timestamp) -> bool {
     match &node.liveness {
         Liveness::Up => true,
@@ -58,7 +58,7 @@ impl State {
         lowest.max(self.level.0).saturating_add(PROTOCOL_DISTANCE_MAX)
     }
 
-    /// All that is new at a level may be written from now on.
+    /// Raises the level, so that its new formats may be written from now on.
     pub fn rise_to(&mut self, level: Level) {
         let has_holdings = self.level >= Level::RESOURCES;
         if self.level == Level::FIRST && level >= Level::THIRD {
@@ -85,12 +85,12 @@ impl State {
         }
     }
 
-    /// The nodes for which the city does not rise to that level yet.
+    /// The nodes that keep the city from rising to `level`.
     pub fn held_back_by(&self, level: Level, now: Timestamp) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(move |node| is_present(node, now) && !knows(node, level))
     }
 
-    /// What the leader proposes to raise the level, when it can rise.
+    /// The command with which the leader raises the level, if it can be raised.
     pub fn raise_level(&self, leader: NodeId, now: Timestamp) -> Option<Command> {
         self.level_within_reach(now)?;
         let profile = self.nodes.get(&leader)?.profile.clone();
@@ -98,7 +98,7 @@ impl State {
     }
 }
 
-/// Whether it is this `UpdateNode` that may raise the level.
+/// Whether this is the kind of `UpdateNode` that may raise the level.
 pub(crate) fn is_raise(actor: Actor, update: &UpdateNode) -> bool {
     actor == Actor::Leader(update.node)
 }

@@ -108,7 +108,7 @@ pub struct State {
     /// Head of the hash chain over all commands applied.
     pub audit_head: Digest,
     pub audit: Arc<audit::AuditAnchors>,
-    /// What all members can read: nothing of a higher level is written.
+    /// The format level that all members can read. Nothing of a higher level is written.
     pub level: Level,
     pub city: Option<City>,
     pub overcommit: Overcommit,
@@ -127,17 +127,17 @@ pub struct State {
     pub backups: backup_targets::BackupTables,
     pub keys: Arc<CityKeys>,
 
-    /// What follows from the tables.
+    /// Data derived from the tables.
     pub derived: Derived,
-    /// Answers to recent requests, so that a retry is answered and not applied again.
+    /// Responses to recent requests, so that a retry is answered and not applied again.
     pub requests: Requests,
-    /// The watch ring: the most recent events, oldest first.
+    /// The most recent events, oldest first: a ring buffer from which watchers read.
     pub events: Vector<Event>,
     /// Sequence number of the next event.
     pub next_event: u64,
 }
 
-/// What a project uses of its quota.
+/// A project's quota usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     pub vms: u64,
@@ -146,7 +146,7 @@ pub struct Usage {
     pub keypairs: u64,
 }
 
-/// Within what a name is unique.
+/// The scope within which a name is unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NameScope {
     Nodes,

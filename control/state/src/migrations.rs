@@ -12,7 +12,7 @@ use scp_model::{
 
 use crate::State;
 
-/// So many nodes are named with what they lack.
+/// Maximum number of nodes that an error message lists with their obstacles.
 const NODES_NAMED_MAX: usize = 3;
 
 impl State {
@@ -22,12 +22,12 @@ impl State {
         vms.filter_map(|vm| Some((vm, vm.migration()?)))
     }
 
-    /// Those of them whose destination is this node.
+    /// The migrations whose destination is `node`.
     pub fn arrivals_on(&self, node: NodeId) -> impl Iterator<Item = (&Vm, &Migration)> {
         self.migrations().filter(move |(_, migration)| migration.to == node)
     }
 
-    /// The epoch under which a node prepares a VM or a head that it does not own yet.
+    /// The epoch under which a migration's destination prepares a VM or a head that it does not own yet.
     pub fn arrival(&self, unit: Unit, node: NodeId) -> Option<Epoch> {
         let vm = match unit {
             Unit::Vm(vm) => vm,
@@ -42,7 +42,7 @@ impl State {
         self.compute.vms.get(&vm)?.migration()
     }
 
-    /// The CPU model of guests that start on a node now. None: the node has not reported its processor.
+    /// The CPU model of guests that start on a node now; `None` if the node has not reported its processor.
     pub fn cpu_on(&self, node: NodeId) -> Option<GuestCpu> {
         let own = self.nodes.get(&node)?.processor.as_deref()?;
         let others = self.nodes.values().filter(|node| node.profile.compute.runs_vms());
@@ -73,7 +73,8 @@ impl State {
         })
     }
 
-    /// Why a node cannot continue this running guest, apart from what keeps any VM from it.
+    /// Why this running guest cannot migrate live to the node, apart from the obstacles that apply to placing
+    /// any VM there.
     pub fn why_not_live_on(&self, vm: &Vm, node: &Node) -> Option<&'static str> {
         let processor = node.processor.as_deref().zip(vm.control.cpu.as_deref());
         let is_closing = |volume| self.evictions.contains_key(&(node.id, Unit::Head(volume)));

@@ -9,7 +9,7 @@ use scp_model::Name;
 use crate::{NameScope, State};
 
 impl State {
-    /// A name in this scope that is this one but for its case.
+    /// Finds a name in this scope that differs from `name` only in case.
     pub fn name_in_another_case(&self, scope: NameScope, name: &Name) -> Option<&Name> {
         let mut from = next_writing(name.as_str(), "")?;
         loop {
@@ -21,17 +21,17 @@ impl State {
             if found != name && found.as_str().eq_ignore_ascii_case(name.as_str()) {
                 return Some(found);
             }
-            // What comes after a text begins with it and a character that stands in no name.
+            // The successor of a text is that text followed by a character that no name contains.
             let after = if found == name { format!("{found}\0") } else { found.to_string() };
             from = next_writing(name.as_str(), &after)?;
         }
     }
 }
 
-/// The first way to write a name, in the order of bytes, that is not before `from`.
+/// The first case variant of a name, in byte order, that does not sort before `from`.
 fn next_writing(name: &str, from: &str) -> Option<String> {
     let mut out = name.to_ascii_uppercase().into_bytes();
-    // The last letter that could be a small one instead, which comes later.
+    // The last letter that could be lower-case instead, which sorts later.
     let mut last_capital = None;
     for (at, wanted) in from.bytes().enumerate() {
         let Some(capital) = out.get(at).copied() else { return raised(out, last_capital) };

@@ -12,7 +12,8 @@ use scp_model::{
 
 use crate::{State, feasibility};
 
-/// Running operations are apart from the history, because the scheduler and every node search them.
+/// Running operations are stored separately from the history, because the scheduler and every node search
+/// them.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OperationTables {
     pub running: OrdMap<OperationId, Arc<Operation>>,
@@ -32,7 +33,7 @@ impl OperationTables {
         self.running.values().filter(move |it| it.runner == node)
     }
 
-    /// A running operation that excludes this work.
+    /// A running operation that conflicts with this work, if any.
     pub fn rival_of(&self, work: &Work) -> Option<&Arc<Operation>> {
         self.running.values().find(|it| it.work.conflicts_with(work))
     }
@@ -47,7 +48,7 @@ impl OperationTables {
         is_new
     }
 
-    /// The records hold names, which must not outlast their project.
+    /// Forgets a project's operations: the records hold names, which must not outlast their project.
     pub(crate) fn forget_project(&mut self, project: ProjectId) {
         for table in [&mut self.running, &mut self.ended] {
             *table = table.clone().into_iter().filter(|(_, it)| it.work.project() != Some(project)).collect();

@@ -26,7 +26,8 @@ impl State {
             .map(|(number, copy)| (*number, copy))
     }
 
-    /// The settings of a project count as its most sensitive data.
+    /// Whose data an outside copy of the subject contains. A project's settings count as its most sensitive
+    /// data.
     pub(crate) fn parts_of_copy(&self, subject: Subject) -> Vec<Part> {
         match subject {
             Subject::Project(project) => vec![Part { project, class: None }],
@@ -34,7 +35,8 @@ impl State {
         }
     }
 
-    /// The class of a copy under these rules. It follows its original to a more sensitive class, and never to a lesser one.
+    /// The data class of an outside copy under these rules. It rises if the original becomes more sensitive,
+    /// and never falls.
     fn class_under(&self, copy: &OutsideCopy, rules: &DataRules) -> Option<DataClass> {
         let parts = match copy.content {
             CopyContent::Holding(holding) => self.parts_of(holding),
@@ -54,13 +56,13 @@ impl State {
         self.breaks(rules, self.class_under(copy, rules), self.law_in(copy.country?), now)
     }
 
-    /// Why a copy may not be where it is; none: it may, or its country is unknown.
+    /// Why a copy may not be where it is; `None` if it may, or if its country is unknown.
     pub fn forbids_outside(&self, copy: &OutsideCopy, now: Timestamp) -> Option<Forbidden> {
         let residency = self.residency.projects.get(&copy.project.as_ref()?.0)?;
         residency.all().find_map(|rules| self.copy_breaks(copy, rules, now))
     }
 
-    /// The copies of a project in other cities that these rules forbid, as people read them.
+    /// Human-readable list of a project's copies in other cities that these rules forbid.
     pub fn transfers_broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<String> {
         let transfers = self.outside_copies().filter(|(_, copy)| {
             matches!(copy.place, CopyPlace::City { .. } | CopyPlace::Vault { .. })
@@ -82,7 +84,8 @@ impl State {
         }
         let register = &mut self.residency.outside;
         let number = register.get_max().map_or(1, |(last, _)| last + 1);
-        // Before the insertion: the highest number stays in the register.
+        // Prune before inserting, so that the new entry, which has the highest number, is never the one
+        // removed.
         if register.len() >= OUTSIDE_COPIES_MAX {
             let ended = register.iter().find_map(|(number, it)| Some((*number, it.end.as_ref()?.at)));
             let export = || {
@@ -104,7 +107,8 @@ impl State {
         Some((project, known.or_else(|| Name::new(project.to_string()).ok())?))
     }
 
-    /// Records that an object was read to a place outside the city. A repetition adds no entry.
+    /// Lists an outside copy for an object whose data was read to a place outside the city. A repeated read
+    /// adds no entry.
     pub(crate) fn record_departure(&mut self, subject: Subject, place: CopyPlace, country: Option<Country>) {
         let (content, parts) = (CopyContent::Object(subject), self.parts_of_copy(subject));
         let class = self.class_of_parts(&parts);
@@ -119,7 +123,7 @@ impl State {
         self.add_outside(OutsideCopy { content, name, project, class, place, country, since, end: None });
     }
 
-    /// Records files with an object's data that a node has for a while, and confirms the removal of.
+    /// Lists an outside copy for files that a node stores temporarily. The node later confirms their removal.
     pub(crate) fn list_files(&mut self, subject: Subject, name: &Name, files: Holding, node: NodeId) {
         let Some(known) = self.nodes.get(&node) else { return };
         self.add_outside(OutsideCopy {
@@ -134,7 +138,7 @@ impl State {
         });
     }
 
-    /// Records that a holding's data stays at this place. Called before the holding ends.
+    /// Lists an outside copy for a holding whose data stays at this place. Called before the holding ends.
     fn leave_behind(&mut self, node: NodeId, holding: Holding, place: impl FnOnce(Name) -> CopyPlace) {
         let Some((known, held)) = self.nodes.get(&node).zip(self.residency.holdings.get(&(node, holding)))
         else {
@@ -153,12 +157,12 @@ impl State {
         });
     }
 
-    /// A node no longer counts as a holder of a database's backups, and still has their files.
+    /// Records that a node no longer counts as a holder of a database's backups, but still has their files.
     pub(crate) fn leave_database_backups(&mut self, node: NodeId, database: ResourceId) {
         self.leave_behind(node, Holding::Backup(database), |name| CopyPlace::Server { node, name });
     }
 
-    /// A schedule is deleted. Its folder keeps the backups.
+    /// Records that a deleted schedule's folder keeps the backups.
     pub(crate) fn leave_folder(&mut self, schedule: &BackupSchedule) {
         for (volume, known) in &schedule.volumes {
             let Some(node) = known.last.map(|last| last.node) else { continue };
@@ -167,7 +171,7 @@ impl State {
         }
     }
 
-    /// A node is removed. Whatever it has not confirmed as removed stays on it.
+    /// Records the data left on a removed node: everything that it has not confirmed as removed.
     pub(crate) fn leave_server(&mut self, node: NodeId) {
         let awaited = self.outside_copies().filter_map(|(number, copy)| match &copy.place {
             CopyPlace::Server { node: at, name } if *at == node => Some((number, name.clone())),
@@ -179,7 +183,7 @@ impl State {
         }
         for holding in self.holdings_on(node).map(|(holding, _)| holding).collect::<Vec<_>>() {
             match holding {
-                // It stores nothing.
+                // A head stores no data.
                 Holding::Unit(Unit::Head(_)) => {}
                 Holding::VolumeBackup(volume) => {
                     let schedules = self.resources_of(Kind::BackupSchedule);
@@ -197,7 +201,7 @@ impl State {
         }
     }
 
-    /// A node has a holding again, and with it what was left of that holding there.
+    /// Ends the outside copies that a holding had left on a node, because the node has that holding again.
     pub(crate) fn resume_holding(&mut self, holding: Holding, node: NodeId) {
         let left = self.outside_copies().filter(|(_, copy)| {
             copy.content == CopyContent::Holding(holding)
@@ -229,7 +233,7 @@ impl State {
         });
     }
 
-    /// A new node fetches the audit entries that the others still have.
+    /// Lists the old audit entries that a new node fetches from the others.
     pub(crate) fn share_old_audit_files(&mut self, node: NodeId) {
         let last_index = self.outside_copies().find_map(|(_, copy)| match (copy.content, &copy.place) {
             (CopyContent::AuditEntries { last_index }, CopyPlace::Server { .. }) => Some(last_index),
@@ -240,7 +244,7 @@ impl State {
         }
     }
 
-    /// A server was moved to another country, with its files.
+    /// Records that a server was moved to another country, with its files.
     pub(crate) fn relocate_outside(&mut self, node: NodeId) {
         let country = self.nodes.get(&node).map(|known| known.profile.country);
         let there = self

@@ -11,12 +11,12 @@ use scp_model::{Level, NodeId, Resources, Unit, vm::Vm};
 
 use crate::State;
 
-/// QEMU, its device buffers and video memory.
+/// Memory overhead of a VM: QEMU, its device buffers and video memory.
 const VM_MIB: u64 = 128;
-/// The head's buffers, and the NFS server of a share.
+/// Memory overhead of a head: its buffers, and the NFS server of a share.
 const HEAD_MIB: u64 = 64;
 const REPLICA_MIB: u64 = 8;
-/// The supervisor or the proxy of an instance or a database member.
+/// Memory overhead of an instance or a database member: its supervisor or proxy.
 const SANDBOX_MIB: u64 = 16;
 
 pub(crate) fn overhead_mib(unit: Unit) -> u64 {
@@ -48,7 +48,8 @@ impl State {
         self.overhead(|| SANDBOX_MIB)
     }
 
-    /// The reservation for `members` database members whose sizes add up to `total`.
+    /// The resources to reserve for `members` database members whose sizes add up to `total`. From level 4
+    /// on, one vCPU of each member is shared, and not reserved.
     pub fn without_shared_vcpus(&self, total: Resources, members: u64) -> Resources {
         let vcpus = if self.level >= Level::FOURTH { members } else { 0 };
         total.minus(Resources { vcpus, ..Resources::default() })

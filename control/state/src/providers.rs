@@ -69,7 +69,8 @@ impl State {
         self.settings.requires_second_factor && !self.provider_of(user).is_some_and(|it| it.has_second_factor)
     }
 
-    /// All settings but the secret, as `key=value`. Approvals store these texts, so they are a format.
+    /// All of a provider's settings except the secret, as `key=value`. Approvals store these texts, so they
+    /// must stay stable.
     pub fn provider_settings(&self, it: &Provider) -> Vec<String> {
         let ca = (!it.ca.is_empty()).then(|| Digest(Sha256::digest(&it.ca).into()).to_string());
         let settings = [

@@ -23,14 +23,14 @@ use crate::{
     limits::API_TOKEN_USE_EVERY_MS,
 };
 
-/// The id that follows from a node's key: the first eight bytes, big endian, of its SHA-256.
+/// The id derived from a node's key: the first eight bytes, big endian, of its SHA-256.
 pub fn node_id_of(key: &PublicKey) -> NodeId {
     let hash = Sha256::digest(key.0);
     NodeId(u64::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")))
 }
 
-/// Events between what the watcher asked for and what the ring still has were lost to it: it reads the
-/// state again and goes on from there.
+/// The event ring has dropped events that the watcher has not seen. The watcher has to reread the state and
+/// continue from there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("events before {oldest} are no longer kept")]
 pub struct EventsGap {
@@ -38,25 +38,25 @@ pub struct EventsGap {
     pub oldest: u64,
 }
 
-/// Why a node cannot be removed yet without a loss.
+/// Why a node cannot be removed yet without losing data or workloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hold {
-    /// So many VMs are placed on it.
+    /// Number of VMs placed on the node.
     Vms(u64),
-    /// So many copies of volumes are on it.
+    /// Number of volume replicas on the node.
     Replicas(u64),
-    /// So many members of databases are on it.
+    /// Number of database members on the node.
     Members(u64),
-    /// So many instances of applications are on it.
+    /// Number of application instances on the node.
     Instances(u64),
-    /// So many VMs, volumes and databases that it no longer owns it has yet to remove.
+    /// Number of evicted VMs, volumes and databases that the node has yet to remove.
     Evictions(u64),
-    /// It has the only copy.
+    /// The node has the only replica of this image.
     OnlyCopy(ImageId),
 }
 
 impl State {
-    /// The state as it is to be judged at a later time: its own time stands still between commands.
+    /// A copy of the state with its time advanced to `now`. The state's own time advances only with commands.
     pub fn at(&self, now: Timestamp) -> Self {
         Self { time: self.time.max(now), ..self.clone() }
     }
@@ -64,7 +64,8 @@ impl State {
 
 /// Nodes.
 impl State {
-    /// What the city would lose with a node, or still waits for from it; none: nothing.
+    /// Why the node cannot be removed yet: it has data or workloads, or has yet to remove some. `None` if it
+    /// can.
     pub fn hold(&self, node: NodeId) -> Option<Hold> {
         let (mut vms, mut replicas, mut members, mut instances) = (0, 0, 0, 0);
         for unit in self.units_on(node) {
@@ -73,7 +74,7 @@ impl State {
                 Unit::Replica(_) => replicas += 1,
                 Unit::Member(_) => members += 1,
                 Unit::Instance(_) => instances += 1,
-                // It keeps no data, and follows its VM or a replica.
+                // A head stores no data, and follows its VM or a replica.
                 Unit::Head(_) => {}
             }
         }
@@ -150,12 +151,12 @@ impl State {
         members.filter_map(|(_, _, node, vm)| Some((*node, self.compute.vms.get(vm)?)))
     }
 
-    /// VMs that are to have a placement, those that wait longest first.
+    /// VMs that need a placement, those that have waited longest first.
     pub fn pending_vms(&self) -> impl Iterator<Item = &Vm> {
         self.derived.pending.iter().filter_map(|(_, vm)| self.compute.vms.get(vm))
     }
 
-    /// Nodes where a VM uses the image without a copy, and none on its way.
+    /// Nodes on which a VM uses the image although there is no replica, not even an assigned one.
     pub fn copies_missing(&self, image: ImageId) -> impl Iterator<Item = NodeId> {
         self.derived
             .copies_missing
@@ -163,7 +164,7 @@ impl State {
             .map(|(_, node)| *node)
     }
 
-    /// Nodes that hold the image whole while no VM there uses it.
+    /// Nodes that hold the complete image while no VM there uses it.
     pub fn copies_idle(&self, image: ImageId) -> impl Iterator<Item = NodeId> {
         self.derived.copies_idle.range((image, NodeId(0))..=(image, NodeId(u64::MAX))).map(|(_, node)| *node)
     }
@@ -224,7 +225,7 @@ impl State {
         self.tenancy.users.values().filter(|user| user.enabled && user.city_roles.contains(&CityRole::Admin))
     }
 
-    /// A user's role in a project, by grant; none for a disabled user.
+    /// A user's granted role in a project; `None` for a disabled user.
     pub fn role_in(&self, user: UserId, project: ProjectId) -> Option<ProjectRole> {
         self.tenancy.users.get(&user).filter(|user| user.enabled)?.grants.get(&project).copied()
     }
@@ -232,10 +233,9 @@ impl State {
 
 /// API tokens.
 impl State {
-    /// Those of a user.
     pub fn api_tokens_of(&self, user: UserId) -> impl Iterator<Item = &ApiToken> {
         let scope = NameScope::ApiTokens(user);
-        // A name begins with a letter or a digit, and of those `0` is the least.
+        // A name begins with a letter or a digit, and `0` sorts first among those.
         let first = Name::new("0").expect("`0` is a name");
         let names = self.derived.names.range((scope, first)..);
         names.take_while(move |((of, _), _)| *of == scope).filter_map(|(_, subject)| match subject {
@@ -245,7 +245,7 @@ impl State {
     }
 }
 
-/// Whether the use of a token at this time is to be written down.
+/// Whether a use of the token at this time has to be recorded.
 pub fn use_is_due(token: &ApiToken, now: Timestamp) -> bool {
     token.used_at.is_none_or(|used| used.plus_ms(API_TOKEN_USE_EVERY_MS) <= now)
 }
@@ -297,7 +297,8 @@ impl State {
             self.compute.images.get(&id)
         };
         let public = || {
-            // A project that shares an image must not get it into other projects' VMs by its name.
+            // A shared image matches by name only once this project has accepted it. Otherwise another
+            // project could get its image into this project's VMs by its name.
             let is_wanted = |image: &Image| {
                 image.visibility == Visibility::Public
                     || image.settings.members.get(&project) == Some(&Membership::Accepted)
@@ -318,7 +319,7 @@ impl State {
         })
     }
 
-    /// The first check that a node does not pass for a VM; none: the VM may be bound there.
+    /// The first check that a node fails for a VM; `None` if the VM may be bound there.
     pub fn obstacle(&self, vm: &Vm, node: &Node) -> Option<Obstacle> {
         let room = Room::of(self, node);
         feasibility::obstacle(self, vm, self.needs(vm), node, room, || {
@@ -330,7 +331,7 @@ impl State {
 
 /// Names, events.
 impl State {
-    /// What has this name in its scope.
+    /// Looks up the object that has this name in the scope.
     pub fn named(&self, scope: NameScope, name: &str) -> Option<Subject> {
         let name = Name::new(name).ok()?;
         self.derived.names.get(&(scope, name)).copied()
@@ -340,7 +341,7 @@ impl State {
     pub fn events_from(&self, sequence: u64) -> Result<impl Iterator<Item = &Event>, EventsGap> {
         let oldest = self.next_event - self.events.len() as u64;
         match usize::try_from(sequence.saturating_sub(oldest)) {
-            // Each watcher asks at each change: its place is found, not walked to.
+            // Every watcher calls this on every change, so seek to its position instead of iterating.
             Ok(skip) if sequence >= oldest => {
                 Ok(self.events.focus().narrow(skip.min(self.events.len())..).into_iter())
             }

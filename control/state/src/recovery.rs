@@ -24,13 +24,14 @@ impl State {
         })
     }
 
-    /// Those of [`Self::images_to_back_up`] that no server has.
+    /// The subset of [`Self::images_to_back_up`] that no server has.
     pub fn lost_images(&self, project: Option<ProjectId>) -> impl Iterator<Item = &Image> {
         self.images_to_back_up(project).filter(|image| image.is_lost())
     }
 
-    /// Names a share, database or archive of a release that is lost or is being restored. No instance may start meanwhile: an
-    /// application that finds no data may offer its installer, or delete the records of missing files.
+    /// Names a share, database or archive of a release that is lost or is being restored. No instance may
+    /// start meanwhile, because an application that finds no data may offer its installer, or delete the
+    /// records of missing files.
     pub fn awaited_data(&self, release: &Release) -> Option<Message> {
         let template = &release.template;
         let shares = template.shares().filter(|id| self.volume_awaits_data(*id));
@@ -51,7 +52,8 @@ impl State {
         self.storage.volumes.get(&id).is_some_and(|status| status.is_lost() || status.fill.is_some())
     }
 
-    /// A restored database has neither a generation nor a backup until its primary first serves.
+    /// Whether a restored database still lacks its data. It has neither a generation nor a backup until its
+    /// primary first serves.
     pub(crate) fn database_awaits_data(&self, id: ResourceId) -> bool {
         let known = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
         known.is_some_and(|(spec, status)| {

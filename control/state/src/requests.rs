@@ -7,11 +7,11 @@ use scp_model::{Answer, RequestId};
 
 use crate::limits::REQUESTS_MAX;
 
-/// Bytes at the end of a request's id that follow from its body, where a client gave it a key. All before them follow from the
-/// key, the user and the route.
+/// Number of bytes at the end of a request's id that are derived from its body, if the client sent an
+/// idempotency key. The bytes before them are derived from the key, the user and the route.
 pub const BODY_BYTES: usize = 4;
 
-/// Ids that are made of keys say so: they are UUIDs of version 8.
+/// Whether the request's id was derived from an idempotency key. Such ids are UUIDs of version 8.
 fn is_of_a_key(request: &RequestId) -> bool {
     request.0.get_version_num() == 8
 }
@@ -25,12 +25,13 @@ fn all_of_its_key(request: &RequestId) -> RangeInclusive<RequestId> {
     with_end([0; BODY_BYTES])..=with_end([u8::MAX; BODY_BYTES])
 }
 
-/// Bounded by count; the oldest go first. Most requests are new: to know that, small entries are looked at.
+/// Responses to recent requests, bounded by count; the oldest are dropped first. Most lookups are for new
+/// requests, and touch only the small entries of `indices`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Requests {
-    /// Oldest first: the index in an answer rises.
+    /// The responses, oldest first, so their indexes rise.
     answers: Vector<(RequestId, Answer)>,
-    /// The index in each one's answer.
+    /// Maps each request to the Raft index in its response.
     indices: OrdMap<RequestId, u64>,
 }
 
@@ -45,12 +46,13 @@ impl Requests {
         self.indices.contains_key(request)
     }
 
-    /// Whether a request with the same key and another body was answered. Asked of one that was not answered itself.
+    /// Whether a request with the same idempotency key but another body was answered. Called only for a
+    /// request that was not answered itself.
     pub fn has_another_of_its_key(&self, request: &RequestId) -> bool {
         is_of_a_key(request) && self.indices.range(all_of_its_key(request)).next().is_some()
     }
 
-    /// Oldest first.
+    /// Iterates over the requests, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &(RequestId, Answer)> {
         self.answers.iter()
     }
@@ -63,8 +65,8 @@ impl Requests {
         self.answers.is_empty()
     }
 
-    /// Remembers an answer that is newer than all others. False: the request had one already, and the table is not
-    /// [whole](Self::is_whole) any more.
+    /// Remembers a response that is newer than all others. Returns false if the request already had one; the
+    /// table is then no longer [consistent](Self::is_whole).
     pub(crate) fn remember(&mut self, request: RequestId, answer: Answer) -> bool {
         let is_new = self.indices.insert(request, answer.index).is_none();
         self.answers.push_back((request, answer));
@@ -75,7 +77,7 @@ impl Requests {
         is_new
     }
 
-    /// Each request is there once, within the bound, the oldest first.
+    /// Whether the requests are unique, within the limit, and ordered oldest first.
     pub(crate) fn is_whole(&self) -> bool {
         let indices = || self.answers.iter().map(|(_, answer)| answer.index);
         self.answers.len() <= REQUESTS_MAX

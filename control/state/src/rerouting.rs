@@ -14,11 +14,13 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{State, limits::MESSAGE_BYTES_MAX};
 
-/// Every project stores the changes in an event. The relay, all mirrors and several runtimes fit.
+/// Maximum number of changes that are described, limited because every project stores them in an event. The
+/// relay, all mirrors and several runtimes fit.
 const CHANGES_MAX: usize = 16;
 
 impl State {
-    /// Describes how a command changes those settings, if it does.
+    /// Describes how a command changes the city's mail relay, outbound proxy, mirrors or runtimes, if it
+    /// does.
     pub fn rerouting(&self, command: &Command) -> Option<Vec<Message>> {
         let after = match command {
             Command::CreateResource(it) => &it.spec,
@@ -35,7 +37,7 @@ impl State {
         (self.level >= Level::FOURTH && !changes.is_empty()).then_some(changes)
     }
 
-    /// One message for each of those settings that differs.
+    /// One message for each difference in the mail relay, outbound proxy, mirrors or runtimes.
     pub fn reroutings(&self, before: &AppSettings, after: &AppSettings) -> Vec<Message> {
         let mut changes = Vec::new();
         if before.mail != after.mail {
@@ -65,7 +67,8 @@ impl State {
                 None => message::remove_mirror(manager),
             });
         }
-        // Each upload has another id, and an approval must cover the repeated command.
+        // Compare by digest, because each upload has another id and an approval must also cover the repeated
+        // command.
         let content = |root: &AddedRoot| self.compute.images.get(&root.archive).map(|it| it.content.digest);
         for name in before.roots.keys().chain(after.roots.keys()).collect::<BTreeSet<&Name>>() {
             match (before.roots.get(name).map(content), after.roots.get(name).map(content)) {

@@ -30,21 +30,22 @@ use scp_model::{
 
 use crate::{State, limits::PAST_HOLDINGS_MAX};
 
-/// Instances of an application that end on one node at most so far apart are one entry of the history.
+/// Instances of an application that end on one node within this time of each other share one entry of the
+/// history.
 const INSTANCES_JOINED_MS: u64 = 2 * 60 * 60 * 1000;
 
-/// So long before a decision ends the city warns of it, in milliseconds: 90 days.
+/// How long before an adequacy decision expires the city warns of it, in milliseconds: 90 days.
 pub const WARNING_MS: u64 = 90 * 24 * 3600 * 1000;
 
-/// Bytes of one owner in a holding.
+/// The project and data class of some of a holding's data. A holding can contain data of several projects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Part {
     pub project: ProjectId,
-    /// None: as its project says.
+    /// `None` uses the project's class.
     pub class: Option<DataClass>,
 }
 
-/// Something that is where it may not be.
+/// A holding that is in a place where it may not be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Misplaced {
     pub node: NodeId,
@@ -52,14 +53,15 @@ pub struct Misplaced {
     pub forbidden: Forbidden,
 }
 
-/// Whose bytes there are.
+/// Queries about whose data a holding contains.
 impl State {
-    /// What has declared a class of its own.
+    /// The class that a subject has declared for itself, if any.
     fn class_of(&self, subject: Subject) -> Option<DataClass> {
         self.residency.data_classes.get(&subject).copied()
     }
 
-    /// An image that all projects may read is public, unless it says otherwise or came from another city with a class.
+    /// An image that all projects may read is public, unless it declares another class or came from another
+    /// city with one.
     fn image_part(&self, id: ImageId) -> Option<Part> {
         let image = self.compute.images.get(&id).filter(|it| !it.is_built_root())?;
         let is_public = image.visibility == Visibility::Public;
@@ -68,7 +70,7 @@ impl State {
         Some(Part { project: image.project, class: class.and(class.max(least)) })
     }
 
-    /// A volume that was asked for, whether it is there already or not.
+    /// The parts of a requested volume, whether or not it exists yet.
     pub(crate) fn volume_parts(&self, project: ProjectId, id: ResourceId, volume: &Volume) -> Vec<Part> {
         let own = self.class_of(Subject::Resource(ResourceKey { kind: Kind::Volume, id }));
         let deleted = || Some(self.resources.get(&ResourceKey { kind: Kind::Volume, id })?.deleted_vm()?.id);
@@ -84,8 +86,8 @@ impl State {
         known.map(|(project, volume)| self.volume_parts(project, id, volume)).unwrap_or_default()
     }
 
-    /// The class that a copy of a volume declares: the most sensitive of the volume's own and its image's.
-    /// None: the copy has the most sensitive class of its project.
+    /// The class that a copy of a volume declares: the more sensitive of the volume's own and its image's. If
+    /// `None`, the copy has the most sensitive class of its project.
     pub fn class_of_copy(&self, volume: ResourceId) -> Option<DataClass> {
         let parts = self.parts_of_volume(volume);
         let own = parts.first()?;
@@ -113,7 +115,7 @@ impl State {
         std::iter::once(own).chain(image).chain(cd).chain(volumes).collect()
     }
 
-    /// One that begins with another's backups has what that one had.
+    /// A database restored from another's backups also contains that database's data.
     fn parts_of_database(&self, id: ResourceId) -> Vec<Part> {
         let part = |id: ResourceId| {
             let key = ResourceKey { kind: Kind::Database, id };
@@ -124,7 +126,7 @@ impl State {
         part(id).into_iter().chain(source.and_then(|source| part(source.of))).collect()
     }
 
-    /// An instance handles what is in its databases and shares.
+    /// Whose data an application's instances handle: that of its databases and shares.
     pub(crate) fn parts_of_app(&self, id: ResourceId) -> Vec<Part> {
         let key = ResourceKey { kind: Kind::App, id };
         let Some(app) = self.resources.get(&key) else { return Vec::new() };
@@ -134,12 +136,12 @@ impl State {
             Kind::Volume => self.parts_of_volume(used.id),
             _ => Vec::new(),
         });
-        // Its package has the project's class.
+        // The application's package has the project's class.
         let package = app.project.map(|project| Part { project, class: None });
         own.into_iter().chain(package).chain(used).collect()
     }
 
-    /// Whose bytes a holding has; none: it is of the city, or its owner has deleted it.
+    /// The owners of a holding's data; empty if it belongs to the city, or its owner has deleted it.
     pub(crate) fn parts_of(&self, holding: Holding) -> Vec<Part> {
         match holding {
             Holding::Unit(Unit::Vm(vm)) => self.parts_of_vm(vm),
@@ -156,23 +158,23 @@ impl State {
     }
 }
 
-/// What is allowed.
+/// Queries about where data is allowed.
 impl State {
-    /// The country of a node, and the law there.
+    /// A node's country, and the legal basis there.
     pub fn location(&self, node: &Node) -> Location {
         self.law_in(node.profile.country)
     }
 
-    /// The law in a country.
+    /// The legal basis in a country.
     pub fn law_in(&self, country: Country) -> Location {
         let basis =
             self.residency.legal_bases.get(&country).copied().unwrap_or_else(|| LegalBasis::of(country));
         Location { country, basis }
     }
 
-    /// Why something may not be on a node; none: it may.
+    /// Why a holding may not be on a node; `None` if it may.
     pub fn forbids(&self, holding: Holding, node: &Node, now: Timestamp) -> Option<Forbidden> {
-        // Most cities have no rules, and this is asked for each node of each plan.
+        // Fast path: most cities have no rules, and this is called for each node of each plan.
         if self.residency.projects.is_empty() || scp_mutant::on("data-rules-ignored") {
             return None;
         }
@@ -190,7 +192,7 @@ impl State {
         part.map(|part| part.class.unwrap_or(self.class_of_project(part.project))).unwrap_or_default()
     }
 
-    /// Why a copy of an image may not go to a country; none: it may.
+    /// Why an image may not be copied to a country; `None` if it may.
     pub fn forbids_copy(&self, image: ImageId, to: Country, now: Timestamp) -> Option<Forbidden> {
         self.forbids_parts(&self.image_part(image).into_iter().collect::<Vec<_>>(), self.law_in(to), now)
     }
@@ -213,7 +215,8 @@ impl State {
         rules.policy.forbids(Data { class: class.unwrap_or(rules.class()), home }, at, now)
     }
 
-    /// All that is where it may not be at some time, in the order of nodes. What is on its way out counts too.
+    /// All holdings that are misplaced at a given time, in node order. Those that are being removed count
+    /// too.
     pub fn misplaced(&self, now: Timestamp) -> Vec<Misplaced> {
         let mut found = Vec::new();
         for (node, location) in self.locations_with_limits(now) {
@@ -225,7 +228,8 @@ impl State {
         found
     }
 
-    /// What is left of something that its owner deleted counts as the most sensitive data of its project.
+    /// Why a holding may not be at a location. The remains of a deleted object count as its project's most
+    /// sensitive data.
     fn forbids_held(&self, holding: Holding, held: &Held, at: Location, now: Timestamp) -> Option<Forbidden> {
         let mut parts = self.parts_of(holding);
         if parts.is_empty() {
@@ -234,7 +238,8 @@ impl State {
         self.forbids_parts(&parts, at, now)
     }
 
-    /// Nodes where some project may not have all of its data. Mostly there is none, and nothing else has to be looked at.
+    /// Nodes on which some project may not have all of its data. Usually there is none, and nothing else has
+    /// to be checked.
     fn locations_with_limits(&self, now: Timestamp) -> Vec<(NodeId, Location)> {
         if self.residency.projects.is_empty() {
             return Vec::new();
@@ -250,7 +255,7 @@ impl State {
         nodes.filter(|(_, at)| is_limited(*at)).collect()
     }
 
-    /// What of a project would be where these rules forbid it.
+    /// The project's holdings that would be misplaced under these rules.
     pub(crate) fn broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<Misplaced> {
         let mut found = Vec::new();
         for ((node, holding), held) in &self.residency.holdings {
@@ -267,7 +272,7 @@ impl State {
         found
     }
 
-    /// Whether a project has no data any more that keeps its next rules from coming into force.
+    /// Whether all of a project's data complies with its pending rules, so that they can take effect.
     pub fn may_follow(&self, project: ProjectId) -> bool {
         let next = self.residency.projects.get(&project).and_then(|residency| residency.next.as_ref());
         next.is_some_and(|next| {
@@ -275,7 +280,7 @@ impl State {
         })
     }
 
-    /// Adequacy decisions that end soon, and what has to go elsewhere by then.
+    /// Adequacy decisions that expire soon, each with the data that has to move by then.
     pub fn ending_soon(&self, now: Timestamp) -> Vec<(Location, Vec<Misplaced>)> {
         let locations: BTreeSet<Location> = self.nodes.values().map(|node| self.location(node)).collect();
         let ending = locations.into_iter().filter_map(|at| match at.basis {
@@ -294,7 +299,7 @@ impl State {
     }
 }
 
-/// What holds bytes now, and what did.
+/// Current and past holdings.
 impl State {
     pub fn holdings_on(&self, node: NodeId) -> impl Iterator<Item = (Holding, &Held)> {
         let least = (node, Holding::Unit(Unit::Vm(VmId::from_u128(0))));
@@ -302,7 +307,7 @@ impl State {
         holdings.map(|((_, holding), held)| (*holding, held))
     }
 
-    /// From now on the node may have something of it. An entry that is there stays.
+    /// Records that the node may have data of this holding from now on. An existing entry stays unchanged.
     pub(crate) fn begin_holding(&mut self, holding: Holding, node: NodeId) {
         if matches!(holding, Holding::Log | Holding::Backup(_)) {
             self.resume_holding(holding, node);
@@ -315,7 +320,8 @@ impl State {
         if self.level < Level::RESOURCES || self.residency.holdings.contains_key(&(node, holding)) {
             return;
         }
-        // A VM that was deleted before the city kept such entries, and is still to be removed.
+        // Handle a VM that was deleted before the city recorded holdings, and that its node has yet to
+        // remove.
         let deleted = || match holding {
             Holding::Unit(Unit::Vm(vm)) => Some((None, Name::new(vm.to_string()).ok()?)),
             _ => None,
@@ -346,7 +352,7 @@ impl State {
         }
     }
 
-    /// What is held has another name from now on; what is past keeps the one that it had.
+    /// Renames the current holdings. Past holdings keep the name that they had.
     pub(crate) fn rename_holding(&mut self, holding: Holding, name: &Name) {
         for node in self.nodes.keys() {
             if let Some(held) = self.residency.holdings.get_mut(&(*node, holding)) {
@@ -355,12 +361,14 @@ impl State {
         }
     }
 
-    /// Nothing of it is there any more. Of what is past, the oldest is forgotten when there is too much.
+    /// Records that nothing of the holding remains on the node. If there are too many past holdings, the
+    /// oldest is forgotten.
     pub(crate) fn end_holding(&mut self, holding: Holding, node: NodeId) {
         let Some(mut held) = self.residency.holdings.remove(&(node, holding)) else { return };
         let Some(known) = self.nodes.get(&node) else { return };
         let (node_name, location, until) = (known.profile.name.clone(), self.location(known), self.time);
-        // Successive instances of an application share an entry: a cron job would push all other history out.
+        // Merge successive instances of an application into one entry, or a cron job would push all other
+        // history out.
         if let Holding::Unit(unit @ Unit::Instance(_)) = holding {
             let past = &mut self.residency.past_holdings;
             let mut recent =
@@ -388,7 +396,7 @@ impl State {
         }
     }
 
-    /// The server stands elsewhere from now on, and with it all that it has.
+    /// Records that the server has moved to another location, with all its holdings.
     pub(crate) fn relocate(&mut self, node: NodeId, change: impl FnOnce(&mut Self)) {
         let holdings: Vec<Holding> = self.holdings_on(node).map(|(holding, _)| holding).collect();
         let entries =
@@ -403,7 +411,7 @@ impl State {
         }
     }
 
-    /// The city's level has risen: what there is gets its entries, as far as it is known.
+    /// Called when the city's level has risen. Creates entries for the existing data, as far as it is known.
     pub(crate) fn begin_holdings(&mut self) {
         self.residency.holdings_known_from = self.time;
         let nodes = self.nodes.values().map(|node| (node.id, Holding::Log, node.joined_at));

@@ -13,8 +13,8 @@ use crate::{
     limits::RETIRED_IDS_MAX,
 };
 
-/// Whether the id of a deleted object of this kind stays taken. A server may join again. The other exceptions have fixed or derived
-/// ids, and nothing is stored under them.
+/// Whether the id of a deleted object of this kind may never be used again. Servers are exempt because they
+/// may join again; the other exempt kinds have fixed or derived ids, and nothing is stored under them.
 fn is_retired_with(subject: Subject, has_project: bool) -> bool {
     match subject {
         Subject::City | Subject::Node(_) | Subject::JoinToken(_) => false,
@@ -30,7 +30,7 @@ fn is_retired_with(subject: Subject, has_project: bool) -> bool {
 impl State {
     /// Refuses a command that creates an object with the id of a deleted one.
     pub(crate) fn takes_no_retired_id(&self, command: &Command) -> Result<(), Rejection> {
-        // A restored object may inherit its own logs and metrics.
+        // A restored object may reuse its id, because the logs and metrics under that id are its own.
         if matches!(command, Command::Amend(it) if it.restores.is_some()) {
             return Ok(());
         }
@@ -42,10 +42,12 @@ impl State {
         let (subject, retired) = (subject_of(command), &self.tenancy.retired_ids);
         let is_retired = match subject {
             _ if matches!(command, Command::CreateProject(CreateProject { id: CITY_KEY, .. })) => true,
-            // The new project would own the backups, without their rules.
+            // A new project with this id would own the deleted project's backups, without being bound by its
+            // rules.
             Subject::Project(id) if self.backups.of_project(id).next().is_some() => true,
             _ if !is_retired_with(subject, project.is_some()) => false,
-            // Applications and load balancers share the directory of their logs.
+            // Check the id against all kinds, because applications and load balancers share one log
+            // directory, keyed by id.
             Subject::Resource(ResourceKey { id, .. }) => Kind::ALL
                 .iter()
                 .any(|kind| retired.contains_key(&Subject::Resource(ResourceKey { kind: *kind, id }))),
@@ -61,8 +63,8 @@ impl State {
         }
     }
 
-    /// Whether a step creates what a failed import into the same project has deleted, and no server still has its data. A guest
-    /// finds its disks by their ids.
+    /// Whether a step recreates an object that a failed import into the same project has deleted, and no
+    /// server still has its data. The id must be reused, because a guest finds its disks by their ids.
     fn repeats_import(&self, fence: OperationFence, subject: Subject) -> bool {
         let Some(own) = self.operations.get(fence.operation).filter(|it| it.work.is_project_import()) else {
             return false;

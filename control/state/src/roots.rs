@@ -21,10 +21,11 @@ use scp_model::{
 use crate::{State, apps::AppRecord};
 
 const MINUTE_MS: u64 = 60_000;
-/// Less than a day, so that a check precedes each daily window.
+/// Interval between checks of a root file system for updates. It is under a day, so that a check precedes
+/// each daily update window.
 const CHECK_INTERVAL_MS: u64 = 20 * 60 * MINUTE_MS;
 const RETRY_MS_MAX: u64 = 60 * MINUTE_MS;
-/// A member may fail for a while when it or its primary restarts.
+/// How long a member may fail while it or its primary restarts.
 const RESTART_MS_MAX: u64 = 3 * MINUTE_MS;
 
 /// Why the update of a database is not complete, apart from members that await their turn.
@@ -38,21 +39,21 @@ pub enum UpdateObstacle {
     Refused,
 }
 
-/// An application's or a database's use of a root.
+/// An application's or a database's use of a root file system.
 struct RootUse<'a> {
     root: RootSpec,
-    /// None: a database.
+    /// `None` if a database uses the root.
     program: Option<&'a Program>,
-    /// When it last requested the root.
+    /// When the application or database last requested the root.
     since: Timestamp,
 }
 
 impl State {
-    /// The newest revision of a root. None: the city has none.
+    /// The archive of a root file system's newest revision; `None` if the city has none.
     pub fn root_archive(&self, root: &RootSpec) -> Option<ImageId> {
         let added = self.app_settings().roots.get(&root.name).filter(|_| root.packages.is_empty());
         let built = || Some(self.apps.roots.get(root)?.revision?.archive);
-        // A city that was restored from a backup has lost its files.
+        // Ignore an archive that is lost, as after the city was restored from a backup.
         let is_stored = |id: &ImageId| self.compute.images.get(id).is_some_and(|it| !it.is_lost());
         added.map(|it| it.archive).or_else(|| built().filter(is_stored))
     }
@@ -61,7 +62,7 @@ impl State {
         Some(self.compute.images.get(&self.root_archive(root)?)?.content.digest)
     }
 
-    /// The revision for a new instance of a program.
+    /// The archive of the root file system that a new instance of the program would use.
     pub fn archive_for(&self, program: &Program) -> Option<ImageId> {
         let is_known_to_all = self.level >= Level::FOURTH || program.root.is_some();
         self.root_archive(&program.root_spec().filter(|_| is_known_to_all)?)
@@ -73,7 +74,7 @@ impl State {
         self.nodes.values().filter(has_sandboxes)
     }
 
-    /// Whether a node's own packages are a recipe's version.
+    /// Whether a node's installed packages provide the recipe's version.
     pub fn node_has(&self, node: &Node, recipe: &Recipe) -> bool {
         match recipe.software {
             Software::Language(_) => node.app_support.has_language(recipe),
@@ -118,12 +119,12 @@ impl State {
         uses
     }
 
-    /// The roots of live and next releases, of databases, and of their backups.
+    /// The root file systems of live and next releases, of databases, and of their backups.
     pub fn roots_in_use(&self) -> BTreeSet<RootSpec> {
         self.root_uses().into_iter().map(|it| it.root).collect()
     }
 
-    /// Whether the city has to build a root, or to keep its build current.
+    /// Whether the city has to build this root file system, or keep its build up to date.
     fn is_city_built(&self, used: &RootUse<'_>, now: Timestamp) -> bool {
         let Some(recipe) = used.root.recipe().filter(|_| self.level >= Level::FOURTH) else { return false };
         if used.root.packages.is_empty() && self.app_settings().roots.contains_key(&used.root.name) {
@@ -163,7 +164,7 @@ impl State {
         due
     }
 
-    /// The node that builds a root. After a failure the next one tries.
+    /// The node that builds a root file system. After a failure, the next node tries.
     pub fn builder_of(&self, root: &RootSpec) -> Option<&Node> {
         let able = self.nodes_up().filter(|node| node.app_support.builds_roots);
         let (draining, staying): (Vec<&Node>, Vec<&Node>) = able.partition(|node| node.draining);
@@ -172,7 +173,8 @@ impl State {
         builders.get((failures as usize).checked_rem(builders.len())?).copied()
     }
 
-    /// Why a root that the city lacks will not come, for a request that was made at `since`.
+    /// Why a missing root file system that was requested at `since` will not become available: its build
+    /// failed, or no node can build it.
     pub fn root_obstacle(&self, root: &RootSpec, since: Timestamp) -> Option<Message> {
         if self.root_archive(root).is_some() {
             return None;
@@ -209,7 +211,8 @@ impl State {
         live.template.program.runtime != Runtime::Oci && app.status.web_of(*number).any(is_outdated)
     }
 
-    /// Whether a running member has an earlier revision of its root than the city, or its node's packages.
+    /// Whether a running member uses an older revision of its root file system than the city has, or still
+    /// uses its node's packages.
     pub fn is_database_outdated(&self, database: &Database, status: &DatabaseStatus) -> bool {
         let Some(newest) = self.root_digest(&database.recipe().into()) else { return false };
         status.members.values().any(|member| {
@@ -219,7 +222,8 @@ impl State {
         })
     }
 
-    /// Members that do not run count only during a requested update. At other times they are a matter of the database's health.
+    /// Why a database's update is not complete. Members that do not run count only during a requested update;
+    /// at other times they are a health problem instead.
     pub fn update_obstacle(
         &self,
         database: &Database,
@@ -240,7 +244,8 @@ impl State {
         members.iter().any(|it| is_down(it) && is_recent(it)).then_some(UpdateObstacle::Restarting)
     }
 
-    /// Whether every node that runs sandboxes is to have an archive. A database member fetches none by itself.
+    /// Whether the archive must be copied to every node that runs sandboxes, because database members do not
+    /// fetch archives themselves.
     pub fn is_archive_for_all(&self, archive: ImageId) -> bool {
         let is_engine =
             |name: &str| Recipe::named(name).is_some_and(|it| matches!(it.software, Software::Engine(_)));

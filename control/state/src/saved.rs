@@ -15,13 +15,13 @@ use scp_model::{
 use crate::State;
 
 impl State {
-    /// The running restore or proof that has created an object.
+    /// The running restore or test restore that has created an object.
     pub fn restorer_of(&self, subject: Subject) -> Option<&Operation> {
         let mut running = self.operations.running.values().map(|it| &**it);
         running.find(|it| it.work.recreates() && it.created.contains(&subject))
     }
 
-    /// The proof that an object is a temporary part of.
+    /// The test restore that created this temporary object, if any.
     pub fn proof_of(&self, subject: Subject) -> Option<&Operation> {
         self.restorer_of(subject).filter(|it| it.work.is_proof())
     }
@@ -31,7 +31,8 @@ impl State {
         self.held_by_operation(subject).is_some()
     }
 
-    /// That restore or import. An import does not hold its shares and databases, because it fills them as a client.
+    /// The restore or import that keeps a subject from starting. An import does not hold back its shares and
+    /// databases, because it writes to them as a client.
     pub fn held_by_operation(&self, subject: Subject) -> Option<&Operation> {
         let is_workload = matches!(subject, Subject::Vm(_))
             || matches!(subject, Subject::Resource(key) if key.kind == Kind::App);
@@ -42,7 +43,7 @@ impl State {
         })
     }
 
-    /// The temporary objects of a project's proofs. They do not count against its quota.
+    /// The temporary objects of a project's test restores. They do not count against its quota.
     pub(crate) fn proof_objects(&self, project: ProjectId) -> impl Iterator<Item = Subject> {
         let running = self.operations.running.values();
         let proofs = running.filter(move |it| it.work.is_proof() && it.work.project() == Some(project));

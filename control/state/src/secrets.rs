@@ -17,7 +17,7 @@ impl State {
         self.level >= Level::FOURTH && self.keys.is_enabled()
     }
 
-    /// The key of a record's secrets, and those secrets. None: there is no such record.
+    /// The key of a record's secrets, and those secrets; `None` if the record does not exist.
     pub fn secrets_of(&self, holder: &SecretHolder) -> Option<(KeyName, Vec<&[u8]>)> {
         Some(match holder {
             SecretHolder::Resource(key) => {
@@ -61,7 +61,7 @@ impl State {
             .filter(|holder| !self.clear_secrets_of(holder).is_empty())
     }
 
-    /// Changes whenever a record gets other secrets that could still be clear.
+    /// A version number that changes whenever a record may have received new cleartext secrets.
     pub fn secrets_basis(&self, holder: &SecretHolder) -> u64 {
         match holder {
             SecretHolder::Resource(key) => self.resources.get(key).map_or(0, |it| it.generation),

@@ -30,7 +30,7 @@ use sha2::{Digest as _, Sha256};
 use self::row::{Head, Row, RowOf, VmEviction};
 use crate::{State, derived, invariants, limits::SNAPSHOT_FRAME_BYTES_MAX};
 
-/// Why bytes are not a snapshot.
+/// Why bytes are not a valid snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     #[error("snapshot: {0}")]
@@ -43,17 +43,17 @@ fn inconsistent(why: impl Into<String>) -> SnapshotError {
     SnapshotError::Inconsistent(why.into())
 }
 
-/// Bytes of rows in a frame that is written, unless one row has more: it can stay in a processor's own cache while it is
-/// filled, hashed and written.
+/// Target size of the rows in one frame, exceeded only by a single larger row. Such a frame stays in a
+/// processor's own cache while it is filled, hashed and written.
 const FRAME_BYTES: usize = 128 << 10;
-/// A row's length.
+/// Size of a row's length prefix.
 const ENTRY_HEAD_BYTES: usize = size_of::<u32>();
 
 /// A snapshot, frame by frame. Holds the state, not its bytes.
 pub struct Frames<'a> {
     rows: Rows<'a>,
     version: u16,
-    /// A row that no longer fitted the frame before.
+    /// A row that did not fit in the previous frame.
     left_over: Vec<u8>,
     hash: Sha256,
     count: u64,
@@ -96,7 +96,7 @@ fn close(version: u16, frame: &mut [u8]) {
     scp_codec::close_frame(version, frame).expect("a snapshot frame is below the codec's bound");
 }
 
-/// A row behind its length.
+/// Appends a row with its length prefix.
 fn append_entry(payload: &mut Vec<u8>, row: &RowOf<'_>) {
     let begin = payload.len();
     payload.extend_from_slice(&[0; ENTRY_HEAD_BYTES]);
@@ -119,7 +119,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         std::iter::once(RowOf::Image(Box::new(alone))).chain(replicas)
     });
     let requests = state.requests.iter().map(|(request, answer)| RowOf::Request(*request, answer));
-    // A list, not a chain: to get at a row in the middle of that, each link before is asked whether it has ended.
+    // Use a list of iterators, not `chain`: for each row, a chain would poll every earlier iterator again.
     let level = (state.level > Level::FIRST).then_some(RowOf::Level(state.level));
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
@@ -217,8 +217,8 @@ fn eviction_row(eviction: &Eviction) -> RowOf<'_> {
     }
 }
 
-/// A frame and the rows in it. To read them takes longer than to take them in, and needs nothing but the frame: it
-/// may be done elsewhere, and ahead.
+/// A frame and its decoded rows. Decoding takes longer than inserting and needs only the frame, so it may be
+/// done ahead on another thread.
 pub struct Part {
     level: Level,
     header: [u8; HEADER_BYTES],
@@ -249,7 +249,7 @@ impl Part {
     }
 }
 
-/// Takes a snapshot in, frame by frame.
+/// Restores a snapshot, frame by frame.
 #[derive(Default)]
 pub struct Restore {
     state: State,
@@ -259,11 +259,11 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Takes the next frame. After an error the whole snapshot is to be thrown away.
+    /// Adds the next frame. After an error, the entire snapshot must be discarded.
     pub fn push(&mut self, part: Part) -> Result<(), SnapshotError> {
         let level = part.level;
         part.rows.into_iter().try_for_each(|row| self.take(row))?;
-        // It stands in the first frame, with the head.
+        // The level is in the first frame, with the header.
         if level != self.state.level {
             return Err(inconsistent(format!("a frame of {level} in a state of {}", self.state.level)));
         }
@@ -271,7 +271,7 @@ impl Restore {
         Ok(())
     }
 
-    /// The state, when every frame has been taken in.
+    /// Returns the state once every frame has been added.
     pub fn finish(self) -> Result<State, SnapshotError> {
         if !self.ended {
             return Err(inconsistent("its last frame is missing"));
@@ -329,13 +329,13 @@ fn insert_vm_eviction(state: &mut State, eviction: VmEviction) -> bool {
         .is_none()
 }
 
-/// A row of a list is always new.
+/// Appends a row to a list. Always returns true, because a list cannot have duplicate keys.
 fn append<T: Clone>(list: &mut imbl::Vector<T>, row: T) -> bool {
     list.push_back(row);
     true
 }
 
-/// Whether the row was new.
+/// Inserts a row, and returns whether it was new.
 fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
     let new = match row {
         Row::Head(head) => insert_head(state, head),
@@ -412,7 +412,7 @@ impl State {
         rows(self).map(|row| Level::of(&row)).max().unwrap_or_default()
     }
 
-    /// The snapshot's frames, made one by one as they are asked for.
+    /// The snapshot's frames, produced lazily.
     pub fn frames(&self) -> Frames<'_> {
         let rows = Box::new(rows(self));
         let version = self.level.snapshot_version();

@@ -7,8 +7,8 @@ use sha2::{Digest as _, Sha256};
 use crate::State;
 
 impl State {
-    /// Changes with everything that people change of it, and with nothing else; none: there is no such thing, or nothing of it
-    /// can be changed.
+    /// An object's ETag. It changes with every change by a user, and with nothing else. `None` if the object
+    /// does not exist or cannot be changed.
     pub fn tag(&self, subject: Subject) -> Option<u64> {
         let annotations = self.tenancy.annotations.get(&subject);
         let written = annotations
@@ -19,7 +19,7 @@ impl State {
     fn tag_without_annotations(&self, subject: Subject) -> Option<u64> {
         let labels = self.tenancy.labels.get(&subject).map(|labels| &**labels);
         Some(match subject {
-            // Default settings leave the tag as release 0.3 computes it.
+            // With default settings, the ETag must stay as release 0.3 computes it.
             Subject::City if self.settings != Default::default() => {
                 number(&(self.city.as_ref()?.id, self.overcommit, self.settings))
             }
@@ -48,7 +48,7 @@ impl State {
             Subject::Flavor(id) => number(&(self.compute.flavors.get(&id)?, labels)),
             Subject::Image(id) => {
                 let image = self.compute.images.get(&id)?;
-                // Outside the hash, so that the tags of release 0.2 stay what they are.
+                // Mix the settings in outside the hash, so that the ETags of release 0.2 stay unchanged.
                 let settings = (image.settings != Default::default()).then(|| number(&image.settings));
                 number(&(image.id, &image.name, self.residency.data_classes.get(&subject), labels))
                     ^ settings.unwrap_or_default()
@@ -58,7 +58,7 @@ impl State {
                 let spec = &vm.spec;
                 let size = (&spec.flavor, spec.resources);
                 let class = self.residency.data_classes.get(&subject);
-                // Outside the hash, so that the tags of release 0.2 stay what they are.
+                // Mix the flags in outside the hash, so that the ETags of release 0.2 stay unchanged.
                 let flags = u64::from(vm.is_protected)
                     | u64::from(vm.control.is_locked) << 1
                     | u64::from(vm.control.shutdown_timeout_s.unwrap_or(0)) << 2;

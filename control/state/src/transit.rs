@@ -40,7 +40,7 @@ impl State {
         }
     }
 
-    /// The volumes that a schedule saves; without any, whatever its project may get.
+    /// The data that a schedule saves: its volumes or, if it has none, whatever its project may get.
     fn parts_of_schedule(&self, project: Option<ProjectId>, schedule: &BackupSchedule) -> Vec<Part> {
         let volumes = self.volumes_to_save(project, schedule);
         let parts: Vec<Part> =
@@ -52,12 +52,13 @@ impl State {
         }
     }
 
-    /// The most sensitive class among them.
+    /// The most sensitive class among `parts`.
     pub(crate) fn class_of_parts(&self, parts: &[Part]) -> Option<DataClass> {
         parts.iter().map(|part| part.class.unwrap_or(self.class_of_project(part.project))).max()
     }
 
-    /// Why an object's data may not pass through a node. A node that still stores it may serve it: it sees nothing new.
+    /// Why an object's data may not pass through a node. A node that still stores the data may also serve it,
+    /// because it sees nothing new.
     pub fn forbids_transit(&self, subject: Subject, node: &Node, now: Timestamp) -> Option<Forbidden> {
         if holding_of(subject)
             .is_some_and(|holding| self.residency.holdings.contains_key(&(node.id, holding)))
@@ -82,7 +83,7 @@ impl State {
         self.forbids_parts(&[Part { project, class: None }], self.law_in(country), now)
     }
 
-    /// That a project may receive another city's image of this class, and a node may store it.
+    /// Checks that a project may receive another city's image of this class, and that a node may store it.
     pub fn accepts_class(&self, project: ProjectId, class: DataClass, node: &Node) -> Result<(), Rejection> {
         let residency = self.residency.projects.get(&project).cloned().unwrap_or_default();
         if residency.all().any(|rules| rules.class() < class) {
@@ -105,7 +106,8 @@ impl State {
         self.city.iter().map(|city| city.country).chain(servers).chain(partners).collect()
     }
 
-    /// What to write instead of a code that is no country. A code that the city, a server or a partner has stays usable.
+    /// If the code is not a country's, returns the code to use instead. A code that the city, a server or a
+    /// partner already has stays usable.
     pub fn misnomer(&self, country: Country) -> Option<&'static str> {
         country.misnomer().filter(|_| !self.countries().contains(&country))
     }

@@ -12,13 +12,13 @@ use crate::{State, apply::root_volume_id, derived};
 #[derive(Debug, Clone, Copy)]
 pub struct TrashedCopy<'a> {
     pub entry: &'a Resource,
-    /// None: the system disk.
+    /// `None` for the system disk.
     pub disk: Option<DiskId>,
     pub takes: Resources,
 }
 
 impl State {
-    /// For how long a deletion in this project can be undone; 0: deletions are final.
+    /// How long a deletion in this project can be undone; 0 makes deletions final.
     pub fn trash_retention_s(&self, project: ProjectId) -> u64 {
         let project = self.tenancy.projects.get(&project).filter(|_| self.level >= Level::THIRD);
         project.map_or(0, |project| project.trash_retention_s.unwrap_or(RETENTION_S))
@@ -43,7 +43,7 @@ impl State {
             || matches!(volume, Subject::Resource(key) if self.resources.get(&key).is_some_and(|it| it.is_purged()))
     }
 
-    /// The further volumes that entered the trash with the VM of `entry`, and have not left it since.
+    /// The additional volumes that entered the trash with the VM of `entry`, and have not left it since.
     pub fn trashed_with(&self, entry: &Resource) -> Vec<&Resource> {
         let deletion = |it: &Resource| (it.project, it.trashed.as_ref().map(|trashed| trashed.deleted_at));
         let disks = entry.deleted_vm().into_iter().flat_map(|vm| &vm.disks);
@@ -62,7 +62,7 @@ impl State {
         self.compute.vms.get(&id).map(|vm| &*vm.spec).or_else(deleted)
     }
 
-    /// Whether it is a resource in the trash, be it an entry of its own or the disk of a VM.
+    /// Whether the subject is a resource in the trash, either as its own entry or as the disk of a VM.
     pub fn is_trashed(&self, subject: Subject) -> bool {
         matches!(subject, Subject::Resource(key) if self.resources.get(&key).is_some_and(|it| it.is_trashed()))
     }
@@ -97,12 +97,12 @@ impl State {
         key.kind == Kind::Volume && self.dependent_image(key.id).is_some()
     }
 
-    /// What purging the trash would remove from a node.
+    /// The replicas that purging the trash would remove from a node.
     pub fn trash_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
         self.deleted_on(node).filter(move |it| !self.is_needed_by_snapshot(it.entry.key()))
     }
 
-    /// The same with the replicas that snapshots need.
+    /// The deleted replicas on a node, including those that snapshots need.
     pub(crate) fn deleted_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
         self.units_on(node).filter_map(move |unit| {
             let Subject::Resource(key) = unit.subject() else { return None };
@@ -121,7 +121,7 @@ impl State {
         })
     }
 
-    /// What each member of a database takes of its node.
+    /// The resources that each member of a database uses on its node.
     pub fn takes_of_member(&self, id: ResourceId) -> Resources {
         let all = self.spec_of::<Database>(id).map(|database| database.resources).unwrap_or_default();
         match self.storage.databases.get(&id).is_some_and(|status| status.is_dormant) {
@@ -130,7 +130,7 @@ impl State {
         }
     }
 
-    /// How much more is promised on a disk than it offers, in MiB; none: its node's system disk.
+    /// How far a disk's allocations exceed what it offers, in MiB. `None` selects the node's system disk.
     pub fn overcommitted_mib(&self, node: &Node, disk: Option<DiskId>) -> u64 {
         if let Some(id) = disk {
             let offered = self.storage.disks.get(&(node.id, id)).map_or(0, |disk| self.offered_on(disk));
@@ -141,13 +141,14 @@ impl State {
         all.saturating_sub(added).saturating_sub(self.offered_by_system(node).disk_mib)
     }
 
-    /// What purging could add to the free capacity of a disk, in MiB.
+    /// Space that purging the trash could free on a disk, in MiB.
     pub(crate) fn reclaimable_mib(&self, node: &Node, disk: Option<DiskId>) -> u64 {
         let copies = self.trash_on(node.id).filter(|copy| copy.disk == disk);
         copies.map(|copy| copy.takes.disk_mib).sum::<u64>().saturating_sub(self.overcommitted_mib(node, disk))
     }
 
-    /// A state for planning only: the trash is gone, and each of its copies has given back `freed` of what it takes.
+    /// A hypothetical state for planning, in which the trash is purged and each of its replicas has released
+    /// the `freed` part of its allocation.
     pub fn without_trash(&self, freed: impl Fn(Resources) -> Resources) -> Self {
         let mut state = self.clone();
         for node in self.nodes.keys() {

@@ -24,7 +24,7 @@ const PREAMBLE: &str = "\
 # Whoever changes a word of this text makes it void.
 ";
 
-/// Why a text is not taken.
+/// Why a treaty's text is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TreatyError {
     #[error("this is not the text of a treaty: {0}")]
@@ -63,7 +63,7 @@ struct Terms {
     until: Day,
 }
 
-/// One of the cities.
+/// One of the two cities of a treaty.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Party {
@@ -91,10 +91,10 @@ fn from_text<'de, D: serde::Deserializer<'de>>(text: D) -> Result<Digest, D::Err
     String::deserialize(text)?.parse().map_err(serde::de::Error::custom)
 }
 
-/// What a treaty between two cities is to say.
+/// The proposed terms of a treaty between two cities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TreatyTerms {
-    /// Who is invited.
+    /// The invited city.
     pub with: Name,
     pub questions: BTreeSet<Question>,
     pub data: DataClass,
@@ -102,7 +102,7 @@ pub struct TreatyTerms {
     pub until: Timestamp,
 }
 
-/// A treaty that both cities signed, under the other one's name.
+/// A treaty that both cities have signed, with the other city's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedTreaty {
     pub name: Name,
@@ -184,7 +184,8 @@ pub fn accept(
     Ok(SignedTreaty { name: other.city, treaty })
 }
 
-/// When a stored treaty was offered, as its text has it. Of two treaties between two cities the later offer holds.
+/// When a stored treaty was offered, according to its text. Of two treaties between two cities, the later
+/// offer applies.
 pub fn offered_at(document: &str) -> Option<String> {
     Some(read(document).ok()?.offered.signed?.at)
 }
@@ -211,7 +212,7 @@ fn write(document: &Document) -> String {
     let Document { terms, offered, accepted } = document;
     let list = |texts: Vec<String>| Value::from(texts).to_string();
     let mut text = PREAMBLE.to_owned();
-    // A text without `apps` has to stay as release 0.2 signed it.
+    // A treaty without `apps` must keep exactly the text that release 0.2 signed.
     let mut questions =
         "status: how the cloud is. nodes: its servers. images: public disks, which may be copied. projects: what is in them."
             .to_owned();
@@ -274,7 +275,7 @@ fn write_party(text: &mut String, role: &str, party: &Party) {
 }
 
 impl Document {
-    /// That each city signed what stands before its signature.
+    /// Checks that each city signed the text that precedes its signature.
     fn check(&self, signer: &dyn Signatory) -> Result<(), TreatyError> {
         let check = |party: &Party, signed: Option<&Signed>, text: &str| {
             let verified = signed.ok_or("it is missing".into()).and_then(|it| signer.verify(party, it, text));

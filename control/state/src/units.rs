@@ -10,7 +10,7 @@ use scp_model::{
 use crate::State;
 
 impl State {
-    /// The grant by which a unit is on a node; none: it is not.
+    /// The epoch of a unit's placement on a node; `None` if it is not placed there.
     pub fn grant(&self, unit: Unit, node: NodeId) -> Option<Epoch> {
         let placement = match unit {
             Unit::Vm(vm) => self.compute.vms.get(&vm)?.placement,
@@ -26,7 +26,7 @@ impl State {
         placement.filter(|placement| placement.node == node).map(|placement| placement.epoch)
     }
 
-    /// Whether there is such a thing, wherever it is.
+    /// Whether the unit exists, on any node.
     pub fn has_unit(&self, unit: Unit) -> bool {
         match unit {
             Unit::Vm(vm) => self.compute.vms.contains_key(&vm),
@@ -36,7 +36,7 @@ impl State {
         }
     }
 
-    /// What is placed on a node: VMs first.
+    /// The units placed on a node, VMs first.
     pub fn units_on(&self, node: NodeId) -> impl Iterator<Item = Unit> + '_ {
         let least = (node, Unit::Vm(VmId::from_u128(0)));
         let units = self.derived.seats.range(least..).take_while(move |(at, _)| *at == node);
@@ -53,17 +53,17 @@ impl State {
         })
     }
 
-    /// What a guest has, or gets when it starts where it is placed.
+    /// The guest's current size, or the size that it gets when it starts on its node.
     pub fn size(&self, vm: &Vm) -> Resources {
         self.compute.sizes.get(&vm.id).copied().unwrap_or(vm.spec.resources)
     }
 
-    /// What a VM takes of its node. A disk that is a volume counts by itself.
+    /// The resources that a VM uses on its node. A disk that is a volume is counted separately.
     pub fn takes(&self, vm: &Vm) -> Resources {
         self.beside_volumes(vm, self.size(vm))
     }
 
-    /// What a VM takes of its project's quota: what was asked for last.
+    /// The quota that a VM uses: its most recently requested size.
     pub fn counts(&self, vm: &Vm) -> Resources {
         self.beside_volumes(vm, vm.spec.resources)
     }
@@ -75,14 +75,15 @@ impl State {
         }
     }
 
-    /// What a node has to have for a VM that comes to it: volumes that are nowhere yet begin beside it.
+    /// The resources that a node needs for a VM that is placed on it, including its volumes that have no
+    /// replica yet.
     pub fn needs(&self, vm: &Vm) -> Resources {
         let takes = self.counts(vm).plus(self.vm_overhead(vm));
         let disk_mib: u64 = self.unplaced(vm).sum();
         Resources { disk_mib: takes.disk_mib.saturating_add(disk_mib), ..takes }
     }
 
-    /// Sizes of a VM's volumes that are nowhere yet.
+    /// Sizes of a VM's volumes that have no replica yet.
     pub(crate) fn unplaced(&self, vm: &Vm) -> impl Iterator<Item = u64> {
         let unplaced = self.volumes_of(vm.id).filter(|(volume, _)| {
             self.storage.volumes.get(&volume.id).is_some_and(|status| status.replicas.is_empty())
@@ -90,14 +91,14 @@ impl State {
         unplaced.map(|(_, volume)| volume.size_mib)
     }
 
-    /// What a node is to remove before it does anything else.
+    /// The evictions that a node must execute before anything else.
     pub fn evictions_on(&self, node: NodeId) -> impl Iterator<Item = &Eviction> {
         let least = (node, Unit::Vm(VmId::from_u128(0)));
         let evictions = self.evictions.range(least..).take_while(move |((at, _), _)| *at == node);
         evictions.map(|(_, eviction)| eviction)
     }
 
-    /// A unit's order of removal on each node that may still hold it.
+    /// A unit's evictions, one for each node that may still hold it.
     pub fn evictions_of(&self, unit: impl Into<Unit>) -> impl Iterator<Item = &Eviction> {
         let unit = unit.into();
         let whole = (unit, NodeId(0))..=(unit, NodeId(u64::MAX));
@@ -105,8 +106,8 @@ impl State {
         nodes.filter_map(|(unit, node)| self.evictions.get(&(*node, *unit)))
     }
 
-    /// A node that is up and still has to remove the unit. One that is down cannot be asked; what it holds is fenced by its
-    /// epoch, and the node removes it before anything else when it comes back.
+    /// A node that is up and still has to remove the unit. A node that is down cannot be asked; its remains
+    /// are fenced by their epoch, and it removes them before anything else when it returns.
     pub fn holdout(&self, unit: impl Into<Unit>) -> Option<&Node> {
         if scp_mutant::on("holdout-ignored") {
             return None;

@@ -33,7 +33,7 @@ impl State {
         self.residency.vaults.get_key_value(city)
     }
 
-    /// What a command about a vault changes in its target.
+    /// Translates a command about a vault into a change of its target.
     pub(crate) fn target_change_of(&self, command: &ChangeVault) -> Option<ChangeTarget> {
         let (name, target) = self.target_in(&command.city)?;
         let change = match &command.change {
@@ -62,7 +62,7 @@ impl State {
         }
     }
 
-    /// Why a volume, a database or the settings of a project may not go to a vault now; none: they may.
+    /// Why a volume, a database or a project's settings may not go to a vault now; `None` if they may.
     pub fn bars_from_vault(&self, partner: &Name, subject: Subject, now: Timestamp) -> Option<String> {
         let Some(vault) = self.residency.vaults.get(partner) else {
             return Some(format!("there is no vault in {partner}"));
@@ -104,8 +104,8 @@ impl State {
             .collect()
     }
 
-    /// The node that runs backups and restores: the data passes through it, so it is one that the fewest policies forbid. Two
-    /// nodes that disagree for a moment do no harm, because a vault only takes additions.
+    /// The node that runs vault backups and restores. The data passes through it, so it is a node that the
+    /// fewest policies forbid. It does no harm if two nodes briefly both run, because a vault is append-only.
     pub fn vault_runner(&self, now: Timestamp) -> Option<NodeId> {
         let bans = |node: &Node| {
             let projects = self.residency.projects.keys();
@@ -114,7 +114,8 @@ impl State {
         self.nodes_up().min_by_key(|node| (bans(node), node.draining, node.id)).map(|node| node.id)
     }
 
-    /// Whether these are files from a vault, and the database that started from them has a backup of its own.
+    /// Whether backup files fetched from a vault are no longer needed, because the database that started from
+    /// them now has a backup of its own.
     pub fn has_outlived_fetched(&self, files: ResourceId) -> bool {
         self.each::<Database>().any(|(resource, database)| {
             database.from.as_ref().is_some_and(|from| from.of == files && files == fetched_id(resource.id))

@@ -11,7 +11,7 @@ use scp_model::{
 use crate::{NameScope, State};
 
 impl State {
-    /// The firmware of its hardware profile, or else of its image.
+    /// The firmware of the VM's hardware profile, or else of its image.
     pub fn firmware_of(&self, spec: &VmSpec) -> Firmware {
         let is_uefi = spec.base_image().is_some_and(|image| self.compute.uefi_images.contains(&image));
         spec.hardware.firmware.unwrap_or(if is_uefi { Firmware::Uefi } else { Firmware::Bios })
@@ -28,10 +28,10 @@ impl State {
         }
     }
 
-    /// In the order of their names.
+    /// The project's VMs, ordered by name.
     pub fn vms_of(&self, project: ProjectId) -> impl Iterator<Item = &Vm> {
         let scope = NameScope::Vms(project);
-        // A name begins with a letter or a digit, and of those `0` is the least.
+        // A name begins with a letter or a digit, and `0` sorts first among those.
         let names = self.derived.names.range((scope, Name::new("0").expect("`0` is a name"))..);
         names.take_while(move |((of, _), _)| *of == scope).filter_map(|(_, subject)| match subject {
             Subject::Vm(id) => self.compute.vms.get(id),

@@ -33,7 +33,7 @@ impl State {
         self.storage.volumes.values().filter_map(|it| it.reverting)
     }
 
-    /// Whether a revert may write. It cannot be cancelled then.
+    /// Whether a revert may start writing, after which it cannot be cancelled.
     pub fn is_committed(&self, revert: Revert) -> bool {
         self.reverts().all(|it| it.group != revert.group || it.is_checked)
     }
@@ -62,7 +62,7 @@ impl State {
         }
     }
 
-    /// Whether an image is under an ephemeral disk, or in a CD drive.
+    /// Whether an image is needed as a file: as the base of an ephemeral disk, or in a CD drive.
     pub(crate) fn needs_file(&self, image: ImageId) -> bool {
         let reads = |vm: &Vm| {
             vm.spec.hardware.cd_drive.image() == Some(image)
@@ -71,7 +71,8 @@ impl State {
         self.derived.image_users.contains_key(&image) && self.compute.vms.values().any(reads)
     }
 
-    /// Whether a volume's replicas need no process while it has no head. Snapshots are read and copied without one.
+    /// Whether a volume's replicas need no running process: the volume is in the trash and has no snapshots,
+    /// which are read and copied even without a head.
     pub fn is_dormant_volume(&self, volume: ResourceId) -> bool {
         self.is_trashed(Unit::Replica(volume).subject())
             && self.storage.volumes.get(&volume).is_none_or(|it| it.snapshots.is_empty())
@@ -87,7 +88,7 @@ impl State {
         })
     }
 
-    /// The holders that can be read.
+    /// The nodes from which the snapshot can currently be read.
     pub fn snapshot_sources(&self, status: &VolumeStatus, snapshot: &VolumeSnapshot) -> Vec<NodeId> {
         let is_there = |node: &NodeId| status.replicas.get(node).is_some_and(|it| self.is_there(*node, it));
         snapshot.holders.iter().copied().filter(is_there).collect()
@@ -101,7 +102,7 @@ impl State {
             .all(|it| it.holders.contains(&node) || self.snapshot_sources(status, it).is_empty())
     }
 
-    /// The node that is to copy a snapshot into its image; none: no copy is needed or possible.
+    /// The node that is to copy a snapshot into its image; `None` if no copy is needed or possible.
     pub fn snapshot_copier(&self, status: &VolumeStatus, snapshot: &VolumeSnapshot) -> Option<NodeId> {
         let image = self.compute.images.get(&snapshot.image()?).filter(|it| it.is_in_replicas())?;
         if !snapshot.is_leaving && image.visibility == Visibility::Private && !self.needs_file(image.id) {

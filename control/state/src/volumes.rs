@@ -13,7 +13,7 @@ use scp_model::{
 use crate::State;
 
 impl State {
-    /// The volumes of a VM, the one that it boots from first.
+    /// The volumes of a VM, the boot volume first.
     pub fn volumes_of(&self, vm: VmId) -> impl Iterator<Item = (&Resource, &Volume)> {
         let from = Bound::Included((vm, false, ResourceId::from_u128(0)));
         let volumes = self.derived.resources.volumes_of.range((from, Bound::Unbounded));
@@ -24,7 +24,7 @@ impl State {
         })
     }
 
-    /// The volume that a VM boots from; none: its disk is a file of its server.
+    /// The volume that a VM boots from; `None` if its disk is a file on its server.
     pub fn root_of(&self, vm: VmId) -> Option<ResourceId> {
         let id = ResourceId::from_u128;
         let root =
@@ -37,8 +37,8 @@ impl State {
         self.root_of(vm).filter(|root| *root != crate::apply::root_volume_id(vm))
     }
 
-    /// The VM's further volumes in the order of their names in a Linux guest. A volume takes the first free position when it is
-    /// attached. A detached one leaves a gap until the guest starts again.
+    /// The VM's additional volumes in the order of their names in a Linux guest. A volume takes the first
+    /// free position when it is attached. A detached one leaves a gap until the guest starts again.
     pub fn disk_slots(&self, vm: VmId) -> Vec<Option<ResourceId>> {
         let further = self.volumes_of(vm).filter(|(_, volume)| !volume.is_root);
         let attached: Vec<ResourceId> = further.map(|(volume, _)| volume.id).collect();
@@ -54,7 +54,8 @@ impl State {
         slots
     }
 
-    /// A volume of the VM that cannot be opened: whoever has its latest contents is down or gone for good, or it is being restored.
+    /// A volume of the VM that cannot be opened: the nodes with its latest contents are down or gone for
+    /// good, or it is being restored.
     pub fn lost_volume(&self, vm: VmId) -> Option<&Resource> {
         let is_lost = |volume: &&Resource| {
             let status = self.storage.volumes.get(&volume.id);
@@ -67,7 +68,8 @@ impl State {
         self.volumes_of(vm).map(|(volume, _)| volume).find(is_lost)
     }
 
-    /// A node that still has to remove what was in a volume of the VM before it was put back. The volume starts over when it has.
+    /// A node that still has to remove the former contents of a reverted volume of the VM. The volume starts
+    /// over once it has.
     pub fn old_copy_on(&self, vm: VmId) -> Option<&Node> {
         let is_nowhere =
             |id: &ResourceId| self.storage.volumes.get(id).is_some_and(|status| status.replicas.is_empty());
@@ -75,19 +77,20 @@ impl State {
         begins.find_map(|volume| self.holdout(Unit::Replica(volume)))
     }
 
-    /// Nodes that are up and have everything that was acknowledged, on a disk that can be read.
+    /// Nodes that are up and have every acknowledged write, on a readable disk.
     pub fn openable<'a>(&'a self, status: &'a VolumeStatus) -> impl Iterator<Item = NodeId> + 'a {
         let replicas =
             status.replicas.iter().filter(|(_, replica)| replica.is_in_sync && replica.defect.is_none());
         replicas.filter(|(node, replica)| self.is_there(**node, replica)).map(|(node, _)| *node)
     }
 
-    /// The head that replicas take writes from: the present one, or one that is on its way to end in order.
+    /// The head from which replicas accept writes: the current one, or one that is shutting down cleanly.
     pub fn served(&self, volume: ResourceId) -> Option<Serves> {
         let status = self.storage.volumes.get(&volume)?;
         let present = status.head.map(|head| Serves { epoch: head.epoch, node: head.node });
         present.or_else(|| {
-            // The head of discarded contents may still be writing a revert.
+            // If the volume's contents were discarded, do not serve its old head, which may still be writing
+            // a revert.
             let is_new = status.contents == Contents::Untouched && self.level >= scp_model::Level::FOURTH;
             let node = self.holdout(Unit::Head(volume)).filter(|_| !is_new)?.id;
             Some(Serves { epoch: status.epoch, node })
@@ -102,7 +105,7 @@ impl State {
         })
     }
 
-    /// Why a volume cannot be used although replicas in sync are on servers that are up; none: that is not the case.
+    /// Why a volume cannot be used although in-sync replicas are on servers that are up; `None` otherwise.
     pub fn data_loss(&self, volume: ResourceId) -> Option<String> {
         let status = self.storage.volumes.get(&volume).filter(|status| status.fill.is_none())?;
         if self.openable(status).any(|node| status.is_current(node))

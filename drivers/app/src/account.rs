@@ -9,7 +9,7 @@ use crate::tree::Tree;
 /// The highest id that a share can store.
 const NOBODY: u32 = IDS - 2;
 
-/// Higher ids than a sandbox has count as `nobody`, for files and for processes alike.
+/// Maps ids beyond the sandbox's range to `nobody`, for both files and processes.
 pub(crate) fn sandbox_id(id: u64) -> u32 {
     id.min(NOBODY.into()) as u32
 }
@@ -21,7 +21,8 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// `stated` is `USER` or `USER:GROUP`, by name or by number. Empty: root.
+    /// Looks up the image's user. `stated` is `USER` or `USER:GROUP`, by name or by number, or empty for
+    /// root.
     pub(crate) fn find(root: &Tree, stated: &str) -> io::Result<Self> {
         let [passwd, group] = ["etc/passwd", "etc/group"].map(|path| root.read(path).unwrap_or_default());
         Self::parse(stated, &passwd, &group)

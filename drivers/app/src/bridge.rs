@@ -31,14 +31,15 @@ use crate::{
 
 const BRIDGE: &str = "services";
 const TASK_CARD: &str = "eth1";
-/// The first that the project's network leaves free is used. Images trust proxies in Docker's range, and LANs avoid that range.
+/// Candidate subnets. The first that does not overlap the project's network is used. Images trust proxies in
+/// Docker's range, and LANs avoid that range.
 const PREFIXES: [[u8; 3]; 3] = [[172, 17, 255], [192, 168, 255], [10, 255, 255]];
-/// The last bytes of addresses.
+/// Host parts (last bytes) of the addresses.
 const GATEWAY: u8 = 1;
 const SERVICES: Range<u8> = 2..32;
 const TASKS: Range<u8> = 32..63;
 const RELAY: u8 = 65;
-/// Of an instance without a card.
+/// MTU of an instance without a NIC.
 const MTU_DEFAULT: u32 = 1500;
 
 fn address(order: &EnsureInstance, host: u8) -> Ipv4Addr {
@@ -54,7 +55,8 @@ fn is_needed(order: &EnsureInstance) -> bool {
     !order.program.services.is_empty() && !matches!(order.work, Work::Build(_) | Work::Stage)
 }
 
-/// Where images reach the databases and the router. On their own loopback, the listeners would occupy ports that they need.
+/// The address at which an image's processes reach the databases and the router. It is not their loopback
+/// address, where the relays would occupy ports that the image needs.
 pub(crate) fn relay_address(order: &EnsureInstance) -> Option<Ipv4Addr> {
     (is_needed(order) && order.program.is_composed()).then(|| address(order, RELAY))
 }
@@ -63,7 +65,7 @@ fn namespace(key: InstanceKey, service: &Name) -> String {
     format!("{}.{service}", key.namespace())
 }
 
-/// The namespace and the address of the order's service. None: it runs in the instance's namespace.
+/// The namespace and address of the service, or `None` if it runs in the instance's namespace.
 pub(crate) fn endpoint(order: &EnsureInstance) -> Option<(String, Ipv4Addr)> {
     let own = order.service.as_ref().filter(|_| order.work == Work::Web)?;
     let (host, _) = SERVICES.zip(order.program.services.keys()).find(|it| it.1 == own)?;
@@ -107,7 +109,8 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
     remove(order.key).await?;
     for (host, service) in SERVICES.zip(order.program.services.keys()) {
         let inner = namespace(order.key, service);
-        // The kernel removes the links of a deleted namespace later. Usually there is none.
+        // Delete any leftover link: the kernel removes the links of a deleted namespace asynchronously.
+        // Usually there is none.
         let _ = ip(&format!("-n {outer} link delete port{host}")).await;
         ip(&format!("netns add {inner}")).await?;
         network::configure(&inner).await?;
@@ -117,7 +120,8 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
     Ok(())
 }
 
-/// Services reach the project's network. That network reaches neither them nor the relays, which need no password.
+/// Sets the firewall rules. Services can reach the project's network, but that network can reach neither them
+/// nor the relays, which need no password.
 async fn set_rules(order: &EnsureInstance) -> io::Result<()> {
     let range = format!("{}/25", address(order, 0));
     let chains = [
@@ -138,7 +142,7 @@ async fn set_rules(order: &EnsureInstance) -> io::Result<()> {
     program::run(&mut command).await.map(drop)
 }
 
-/// Fixed, so that ARP caches stay valid when a link is recreated.
+/// Returns a fixed MAC address, so that ARP caches stay valid when a link is recreated.
 fn mac(host: u8) -> String {
     format!("02:00:00:00:00:{host:02x}")
 }
@@ -167,7 +171,7 @@ pub(crate) fn running_instance(spec: &Spec) -> io::Result<Option<InstanceKey>> {
 async fn join(spec: &Spec) -> io::Result<()> {
     let Some(outer) = running_instance(spec)?.map(InstanceKey::namespace) else { return Ok(()) };
     let (inner, mut result) = (spec.order.key.namespace(), Ok(()));
-    // Only an earlier attempt leaves one.
+    // This link exists only if an earlier attempt left it.
     let _ = ip(&format!("-n {inner} link delete {TASK_CARD}")).await;
     for host in TASKS {
         result = connect(spec, &outer, &inner, TASK_CARD, host).await;

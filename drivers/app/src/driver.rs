@@ -42,9 +42,10 @@ use crate::{
 /// The user ids of applications. Those of databases start at `0x4000_0000`; the first range here owns added roots.
 const IDS_OF_APPS: std::ops::Range<u32> = filesystem::OWNER_OF_ROOTS + IDS..0x7000_0000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Beyond the time for requests in progress: for the process to exit, and for the supervisor to clean up.
+/// Time for the process to exit and the supervisor to clean up, in addition to the time for requests in
+/// progress.
 const EXIT_WITHIN: Duration = Duration::from_secs(10);
-/// An absent instance that was not ordered again for so long is not wanted.
+/// An absent instance that has not been requested again for this long counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 /// The instances of a node.
@@ -52,7 +53,7 @@ pub struct Instances {
     pub(crate) config: Config,
     /// Instances that are being created or removed.
     claimed: Mutex<BTreeSet<InstanceKey>>,
-    /// Held while ids and unpacked archives are given to an instance, or deleted.
+    /// Held while user ids and unpacked archives are assigned to an instance, or deleted.
     store: Mutex<()>,
     heartbeats: Mutex<Heartbeats>,
 }
@@ -104,7 +105,8 @@ impl Instances {
         Ok(first_id.is_some_and(|id| filesystem::has_bundle(&self.config, id, code)))
     }
 
-    /// Unpacks them before an instance needs them. The caller has verified the archive.
+    /// Unpacks the images of an application's services before an instance needs them. The caller has verified
+    /// the archive.
     pub async fn unpack_images(&self, app: ResourceId, code: Digest, archive: &Path) -> io::Result<()> {
         let first_id = {
             let _store = lock(&self.store);
@@ -114,7 +116,8 @@ impl Instances {
         filesystem::unpack_bundle(&self.config, first_id, code, archive).await
     }
 
-    /// Also kills hung supervisors, and the sandboxes of dead ones.
+    /// Returns the state of each instance. Also kills hung supervisors, and the sandboxes of dead
+    /// supervisors.
     pub fn observe(&self) -> io::Result<Vec<InstanceFact>> {
         let keys = self.keys()?;
         self.kill_hung(&keys);
@@ -128,7 +131,7 @@ impl Instances {
             {
                 let services = paths.services()?;
                 for first in services.iter().chain([&paths]).filter_map(|it| it.sandboxes.find(&it.sandbox)) {
-                    // It may have ended since.
+                    // Ignore the error: the process may already have exited.
                     let _ = kill_process(first, Signal::KILL);
                 }
             }
@@ -138,12 +141,12 @@ impl Instances {
         Ok(facts)
     }
 
-    /// Lets requests in progress finish, then removes all of the instance but its log lines.
+    /// Lets requests in progress finish, then removes the instance. Its log is kept.
     pub async fn remove(&self, key: InstanceKey) -> io::Result<()> {
         let _claim = self.claim(key).await;
         let pid = self.config.instance(key).pid();
         if let Some(supervisor) = process::find(&pid) {
-            // Both signals fail only if it has ended.
+            // Either signal fails only if the supervisor has exited.
             let _ = kill_process(supervisor, Signal::TERM);
             let ended = process::ended(&pid, POLL_INTERVAL);
             let has_services = self.config.instance(key).service_facts().exists();
@@ -161,7 +164,7 @@ impl Instances {
         self.config.instance(key).result()
     }
 
-    /// Running instances follow within a second.
+    /// Updates the city's settings. Running instances apply them within a second.
     pub fn set_city(&self, city: &City) -> io::Result<()> {
         if read_json(&self.config.city()).ok().flatten().as_ref() == Some(city) {
             return Ok(());
@@ -170,8 +173,8 @@ impl Instances {
         replace(&self.config.city(), &serde_json::to_vec(city)?)
     }
 
-    /// Deletes the logs of other applications and the unpacked copies of other archives, unless an instance uses them, and
-    /// what absent instances have left behind. It blocks while it deletes.
+    /// Deletes the logs of applications not in `apps` and the unpacked copies of archives not in `archives`,
+    /// unless an instance uses them. Also deletes the leftovers of absent instances. Blocks while it deletes.
     pub fn retain(&self, apps: &BTreeSet<ResourceId>, archives: &BTreeSet<Digest>) -> io::Result<()> {
         let abandoned = self.delete_abandoned();
         let Config { data, run, logs, .. } = &self.config;
@@ -202,7 +205,7 @@ impl Instances {
         ignore_missing(fs::remove_dir_all(&trash)).and(abandoned)
     }
 
-    /// Adds a line of the platform to an application's log.
+    /// Appends a message from the platform to an application's log.
     pub fn note(&self, app: ResourceId, source: &str, text: &str) {
         logs::Log::of_node(&self.config.logs.join(app.to_string()), source).note(text);
     }
@@ -211,7 +214,8 @@ impl Instances {
         crate::Spool::new(&self.config)
     }
 
-    /// A connection starts with the application's id (16 bytes) and the build's epoch (8 bytes), both big-endian.
+    /// Listens for connections from builds. Each starts with the application's ID (16 bytes) and the build's
+    /// epoch (8 bytes), both big-endian.
     pub fn listen_for_builds(&self) -> io::Result<tokio::net::UnixListener> {
         let path = self.config.proxy_socket();
         make_dir(&self.config.run)?;
@@ -225,7 +229,7 @@ impl Instances {
         logs::read(&self.config.logs.join(app.to_string()), since_us, limit)
     }
 
-    /// Empty unless the instance runs services.
+    /// Returns the states of the instance's services, if it runs any.
     pub fn services(&self, key: InstanceKey) -> Vec<ServiceFact> {
         let paths = self.config.instance(key);
         process::find(&paths.pid()).and_then(|_| read_json(&paths.service_facts()).ok()?).unwrap_or_default()
@@ -270,7 +274,7 @@ impl Instances {
         }
     }
 
-    /// Of all instances that have files, absent ones too.
+    /// The keys of all instances that have files, including absent ones.
     pub(crate) fn keys(&self) -> io::Result<BTreeSet<InstanceKey>> {
         let mut all = names(&self.config.data.join("instances"))?;
         all.extend(names(&self.config.run.join("instances"))?);
@@ -294,7 +298,8 @@ impl Instances {
         let first_id = self.first_id(order.key.app)?;
         ignore_missing(fs::remove_dir_all(&paths.run))?;
         fs::create_dir(&paths.run)?;
-        // runc passes through as the sandbox's root. The node's users cannot read the tenant's files.
+        // runc traverses this directory as the sandbox's root user. The node's other users must not read the
+        // tenant's files.
         chown(&paths.run, None, Some(first_id))?;
         fs::set_permissions(&paths.run, fs::Permissions::from_mode(0o710))?;
         let named_service = order.service.clone();
@@ -306,7 +311,8 @@ impl Instances {
         Ok(spec)
     }
 
-    /// Instances of one application share their ids, so that they can share one unpacked copy of the code.
+    /// Returns the application's first user ID. Its instances share their IDs, so that they can share one
+    /// unpacked copy of the code.
     fn first_id(&self, app: ResourceId) -> io::Result<u32> {
         let dir = self.config.data.join("ids");
         if let Some(first) = read_json(&dir.join(app.to_string()))? {
@@ -323,7 +329,8 @@ impl Instances {
         Ok(first)
     }
 
-    /// A supervisor's event loop, which also serves its listeners, changes the heartbeat file every second.
+    /// Kills supervisors whose heartbeat has stopped. A supervisor's event loop, which also serves its
+    /// listeners, updates the heartbeat file every second.
     fn kill_hung(&self, keys: &BTreeSet<InstanceKey>) {
         let mut heartbeats = lock(&self.heartbeats);
         if !heartbeats.watchdog.start_round(PROBE_INTERVAL) {
@@ -352,7 +359,7 @@ impl Instances {
         ignore_missing(fs::remove_dir_all(&paths.data))
     }
 
-    /// Nobody removes an instance that is absent and no longer wanted.
+    /// Deletes instances that are absent and no longer wanted, which nothing else removes.
     fn delete_abandoned(&self) -> io::Result<()> {
         for key in self.keys()? {
             let paths = self.config.instance(key);
@@ -364,7 +371,7 @@ impl Instances {
             if state(&paths)?.is_some() || is_recent(paths.heartbeat()) || is_recent(paths.spec()) {
                 continue;
             }
-            // On a thread of its own, because the caller's may belong to a runtime.
+            // Use a separate thread, because the calling thread may already belong to a Tokio runtime.
             let delete = || {
                 tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.delete(key))
             };
@@ -375,12 +382,13 @@ impl Instances {
     }
 }
 
-/// None: the instance is absent.
+/// Returns `None` if the instance is absent.
 fn state(paths: &Paths) -> io::Result<Option<InstanceRun>> {
     state_with(paths, process::find(&paths.pid()))
 }
 
-/// The caller finds the supervisor first, because a supervisor writes its last state and then exits.
+/// Reads an instance's state. The caller must look up the supervisor first, because a supervisor writes its
+/// last state and then exits.
 fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Result<Option<InstanceRun>> {
     match read_json(&paths.state())? {
         Some(ended @ (InstanceRun::Succeeded | InstanceRun::Failed { .. })) => Ok(Some(ended)),
@@ -389,7 +397,8 @@ fn state_with(paths: &Paths, supervisor: Option<rustix::process::Pid>) -> io::Re
     }
 }
 
-/// Reads only the fields that it needs: an earlier release may have written the file.
+/// Returns the archives that an instance uses. Reads only the necessary fields, because an earlier release
+/// may have written the file.
 fn archives_of(paths: &Paths) -> io::Result<Vec<Digest>> {
     #[derive(serde::Deserialize)]
     struct Archives {

@@ -33,11 +33,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
-    /// Calls [`crate::run`].
+    /// The program that calls [`crate::run`].
     pub program: PathBuf,
-    /// Outlasts a reboot. All paths are absolute.
+    /// Directory for data that survives a reboot. All paths are absolute.
     pub data: PathBuf,
-    /// Is empty after a reboot. Other users must be able to pass through its parents.
+    /// A directory that is empty after a reboot. Other users must be able to pass through its parents.
     pub run: PathBuf,
     pub logs: PathBuf,
     pub database_socket: PathBuf,
@@ -47,23 +47,23 @@ pub struct Config {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// What an instance can write outside shares.
+    /// How much an instance can write outside shares.
     pub disk_mib: u64,
     pub build_disk_mib: u64,
-    /// The size of an archive's files.
+    /// Maximum total size of an archive's files, in MiB.
     pub unpacked_mib: u64,
-    /// A build that is idle for so long has failed.
+    /// A build that is idle for this long has failed.
     pub build_time: Duration,
-    /// A web process that has not answered for so long is restarted, and is `Unhealthy` after a third of it. It is much
-    /// longer than the failover of a share or a database.
+    /// A web process that has not responded for this long is restarted, and is `Unhealthy` after a third of
+    /// it. It is much longer than the failover of a share or a database.
     pub silence: Duration,
-    /// For requests in progress when an instance is removed.
+    /// Time allowed for requests in progress when an instance is removed.
     pub drain: Duration,
-    /// For a user to attach to a terminal.
+    /// Time allowed for a user to attach to a terminal.
     pub attach: Duration,
 }
 
-/// The archive with all images of an application may be so many times larger than other archives.
+/// Factor by which the archive with all images of an application may be larger than other archives.
 pub(crate) const BUNDLE_FACTOR: u64 = 4;
 
 impl Default for Limits {
@@ -80,20 +80,21 @@ impl Default for Limits {
     }
 }
 
-/// What the node has prepared for an order.
+/// The resources that the node has prepared for an instance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inputs {
-    /// The files of the order's archives.
+    /// Paths of the instance's archives.
     pub code: PathBuf,
     pub root: Option<PathBuf>,
-    /// Where the order's shares are mounted.
+    /// Where the instance's shares are mounted on the node.
     pub shares: BTreeMap<ResourceId, PathBuf>,
     /// The share of a persistent application, if this node serves it. It is not among `shares`.
     #[serde(default)]
     pub local_share: Option<LocalShare>,
-    /// With a card: the name of the outer end of its veth pair. That end is down; the process starts when it is up.
+    /// With a NIC: the name of the outer end of its veth pair. That end is down; the process starts when it
+    /// is up.
     pub link: Option<String>,
-    /// Of the card.
+    /// MTU of the instance's NIC.
     #[serde(default)]
     pub mtu: u32,
 }
@@ -101,27 +102,27 @@ pub struct Inputs {
 /// How to reach the file system of a share on its server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalShare {
-    /// The pid file of a process in whose mount namespace it is, once the server is ready.
+    /// PID file of a process in whose mount namespace the share is mounted, once the server is ready.
     pub server: PathBuf,
     /// The share's files in that namespace.
     pub path: PathBuf,
-    /// A process whose pid file is in this directory ends before the server does.
+    /// Directory of pid files. Each process registered here is stopped before the share's server.
     pub users: PathBuf,
     /// The user and group id on disk that stands for the sandbox's user.
     pub owner: u32,
 }
 
-/// What all instances have in common.
+/// Settings shared by all instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct City {
     pub mail: Option<MailRelay>,
     pub ca_pem: String,
-    /// The hosts that builds reach directly. None: there is no outbound proxy.
+    /// The hosts that builds reach directly, or `None` if there is no outbound proxy.
     #[serde(default)]
     pub proxy_exceptions: Option<Vec<String>>,
 }
 
-/// All that a supervisor is given.
+/// The complete input of a supervisor.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(crate) config: Config,
@@ -149,7 +150,7 @@ impl Spec {
         self.member().map(|name| paths.service(name.as_str())).unwrap_or(paths)
     }
 
-    /// The service that this supervisor runs for the instance's supervisor.
+    /// The name of the service that this supervisor runs, if it is a child of the instance's supervisor.
     pub(crate) fn member(&self) -> Option<&Name> {
         self.order.service.as_ref().filter(|_| self.order.work == Work::Web)
     }
@@ -164,14 +165,14 @@ impl Spec {
         service.aliases.iter().find(|it| Some(it.as_str()) == stated).unwrap_or(name).as_str()
     }
 
-    /// Whether this supervisor starts those of services.
+    /// Whether this supervisor starts the supervisors of services.
     pub(crate) fn is_group(&self) -> bool {
         self.order.work == Work::Web
             && self.order.service.is_none()
             && !self.order.program.services.is_empty()
     }
 
-    /// Where a share of the order is mounted on the node.
+    /// Where one of the instance's shares is mounted on the node.
     pub(crate) fn share_dir(&self, share: ResourceId) -> io::Result<PathBuf> {
         let local = (self.order.local_share() == Some(share)).then(|| self.paths().local_share());
         let dir = local.or_else(|| self.inputs.shares.get(&share).cloned());
@@ -231,12 +232,12 @@ impl Paths {
         }
     }
 
-    /// Of the services that have been started.
+    /// The paths of the services that have been started.
     pub(crate) fn services(&self) -> io::Result<Vec<Self>> {
         Ok(names(&self.run.join(SERVICES))?.iter().map(|name| self.service(name)).collect())
     }
 
-    /// What a service uses, in MiB.
+    /// The file that holds a service's memory usage, in MiB.
     pub(crate) fn memory(&self) -> PathBuf {
         self.run.join("memory")
     }
@@ -261,7 +262,7 @@ impl Paths {
         self.run.join("supervisor.pid")
     }
 
-    /// Where the image is mounted.
+    /// Where the instance's disk image is mounted.
     pub(crate) fn disk(&self) -> PathBuf {
         self.run.join("disk")
     }
@@ -285,12 +286,12 @@ impl Paths {
         self.data.join("disk.img")
     }
 
-    /// How a task counts if its supervisor is gone.
+    /// File with the outcome that a task is given if its supervisor is gone.
     pub(crate) fn outcome(&self) -> PathBuf {
         self.data.join("outcome")
     }
 
-    /// The pause before the next restart of an image's entry point.
+    /// File that holds the delay before the next restart of an image's entry point.
     pub(crate) fn backoff(&self) -> PathBuf {
         self.data.join("backoff")
     }
@@ -305,7 +306,7 @@ pub(crate) fn key_of(name: &str) -> Option<InstanceKey> {
     Some(InstanceKey { app: app.parse().ok()?, epoch: Epoch(epoch.parse().ok()?) })
 }
 
-/// None if the file does not exist.
+/// Returns `None` if the file does not exist.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let Some(bytes) = found(fs::read(path))? else { return Ok(None) };
     Ok(Some(serde_json::from_slice(&bytes)?))

@@ -18,25 +18,27 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::layout::Spec;
 
 const FILE: &str = "instances.log";
-/// Of the file, and of its predecessor.
+/// Maximum size of the log file, and of its predecessor.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const LINE_BYTES_MAX: usize = 8 << 10;
-/// For each instance. The supervisor's CPU time and the disk's bandwidth are outside the sandbox's limits.
+/// Log rate limit per instance. The supervisor's CPU time and the disk's bandwidth are outside the sandbox's
+/// limits.
 const BYTES_A_SECOND_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 64 << 10;
-/// Several processes append to a file, so its lines are in order only within this time.
+/// Maximum time by which a log file's lines can be out of order, because several processes append to it.
 const DISORDER_US: u64 = 1_000_000;
 const MASK: &str = "***";
 const SECRET_NAMES: [&str; 9] =
     ["PASS", "PWD", "SECRET", "TOKEN", "KEY", "CREDENTIAL", "PRIVATE", "SALT", "DSN"];
-/// Shorter values, such as `1` or `false`, would mask ordinary text.
+/// Minimum length of a secret that is masked. Shorter values, such as `1` or `false`, would mask ordinary
+/// text.
 const SECRET_BYTES_MIN: usize = 6;
 
 /// Writes an instance's lines.
 pub(crate) struct Log {
     file: PathBuf,
     template: LogLine,
-    /// The longest first.
+    /// Secrets, longest first.
     secrets: Vec<String>,
     rate: Mutex<Rate>,
 }
@@ -61,7 +63,7 @@ impl Log {
         }
     }
 
-    /// For lines of `scpd`, which belong to no instance.
+    /// A log for lines of `scpd`, which belong to no instance.
     pub(crate) fn of_node(dir: &Path, source: &str) -> Self {
         let template =
             LogLine { time_us: 0, source: source.to_owned(), release: 0, epoch: 0, text: String::new() };
@@ -72,7 +74,7 @@ impl Log {
         self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, MASK))
     }
 
-    /// A line of the platform's own. It is never dropped, so its caller bounds how often it comes.
+    /// Logs a line from the platform itself. It is never dropped, so the caller must limit the rate.
     pub(crate) fn note(&self, text: &str) {
         let (mut rate, mut batch) = (lock(&self.rate), Vec::new());
         self.encode_dropped(&mut rate, &mut batch);
@@ -86,14 +88,14 @@ impl Log {
         while let Ok(length @ 1..) = output.read(&mut chunk).await {
             self.write_output(&chunk[..length], &mut line);
             if lock(&self.rate).bytes >= BYTES_A_SECOND_MAX {
-                // Bounds the CPU time for discarding, too.
+                // This also bounds the CPU time spent on discarding output.
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
         }
         self.write_output(if line.is_empty() { b"" } else { b"\n" }, &mut line);
     }
 
-    /// `line` holds the start of a line from the last call.
+    /// Logs a chunk of output. `line` carries an incomplete line over from the previous call.
     fn write_output(&self, output: &[u8], line: &mut Vec<u8>) {
         let (mut rate, mut batch) = (lock(&self.rate), Vec::new());
         let second = now_us() / 1_000_000;
@@ -116,7 +118,7 @@ impl Log {
         self.append(&batch);
     }
 
-    /// Enough of a line to recognise a secret that crosses its limit.
+    /// Number of bytes of a line that are kept: enough to recognise a secret that crosses the line limit.
     fn kept_bytes(&self) -> usize {
         LINE_BYTES_MAX + self.secrets.first().map_or(1, String::len)
     }
@@ -155,7 +157,7 @@ impl Log {
         rate.bytes += batch.len() - before;
     }
 
-    /// A full disk loses lines, and does not stop the application.
+    /// Appends a batch. On a full disk the lines are lost, and the application continues.
     fn append(&self, batch: &[u8]) {
         if !batch.is_empty() {
             let _ = self.open().and_then(|mut file| file.write_all(batch));
@@ -172,7 +174,7 @@ impl Log {
         if opened.len() < FILE_BYTES_MAX || flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             return Ok(file);
         }
-        // Another instance may have rotated it before the lock was taken.
+        // Check the inode, because another instance may have rotated the file before the lock was taken.
         if fs::metadata(&self.file).is_ok_and(|named| named.ino() == opened.ino()) {
             fs::rename(&self.file, self.file.with_extension("log.1"))?;
         }
@@ -186,7 +188,7 @@ pub(crate) fn now_us() -> u64 {
 
 fn secrets(order: &EnsureInstance) -> Vec<String> {
     let is_secret = |name: &str| {
-        // Without the name of its service, such as `keycloak`.
+        // Strip the name of the variable's service, such as `keycloak`.
         let name = name.split_once('/').map_or(name, |it| it.1).to_uppercase();
         SECRET_NAMES.iter().any(|part| name.contains(part))
     };
@@ -194,14 +196,14 @@ fn secrets(order: &EnsureInstance) -> Vec<String> {
     let mut in_urls: Vec<&str> = order.env.values().filter_map(|url| password_in(url)).collect();
     if let Work::Build(registries) = &order.work {
         let urls = [&registries.pypi, &registries.npm, &registries.composer].into_iter().flatten();
-        // Registries take a token in place of the user name, too.
+        // Package registries also accept a token in place of the user name, so mask that too.
         in_urls.extend(urls.filter_map(|url| password_in(url).filter(|it| !it.is_empty()).or(user_in(url))));
     }
     let guessed = named.chain(in_urls);
     let bound = order.databases.values().map(|binding| binding.password.as_str()).filter(|it| !it.is_empty());
     let mut secrets: Vec<String> =
         guessed.filter(|it| it.len() >= SECRET_BYTES_MIN).chain(bound).map(str::to_owned).collect();
-    // As they are in VCAP_SERVICES, and in the lines of programs that log JSON.
+    // Add the JSON-escaped forms, as in `VCAP_SERVICES` and in the lines of programs that log JSON.
     let escape = |secret: &String| secret.replace('\\', "\\\\").replace('"', "\\\"");
     secrets.extend(secrets.iter().map(escape).collect::<Vec<_>>());
     secrets.sort_by(|a, b| b.len().cmp(&a.len()).then(a.cmp(b)));
@@ -226,7 +228,8 @@ fn password_in(url: &str) -> Option<&str> {
 pub(crate) fn read(dir: &Path, since_us: u64, limit: usize) -> Vec<LogLine> {
     let mut names = names(dir).unwrap_or_default();
     names.retain(|name| name.ends_with(".log") || name.ends_with(".log.1"));
-    // A file is opened before its predecessor, so a rotation in between shows it twice and does not hide it.
+    // Open each file before its rotated predecessor, so that a concurrent rotation shows a file twice instead
+    // of hiding it.
     names.sort();
     let (mut lines, mut seen) = (Vec::new(), Vec::new());
     for file in names.iter().filter_map(|name| File::open(dir.join(name)).ok()).collect::<Vec<_>>() {

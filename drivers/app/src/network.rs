@@ -21,14 +21,14 @@ use crate::{bridge, layout::Spec};
 
 pub(crate) const CARD: &str = "eth0";
 const CARRIER_POLL: Duration = Duration::from_millis(50);
-/// The node connects the card right after `ensure`.
+/// Timeout for the link to come up. The node connects the NIC right after `ensure`.
 const CARRIER_WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) fn path(key: InstanceKey) -> PathBuf {
     Path::new(NAMES).join(key.namespace())
 }
 
-/// The namespace of the order's sandbox.
+/// Path of the network namespace in which the sandbox runs.
 pub(crate) fn sandbox_path(order: &EnsureInstance) -> PathBuf {
     bridge::endpoint(order).map_or_else(|| path(order.key), |it| Path::new(NAMES).join(it.0))
 }
@@ -37,8 +37,8 @@ pub(crate) async fn ip(arguments: &str) -> io::Result<String> {
     program::run(Command::new("ip").args(arguments.split(' '))).await
 }
 
-/// Keeps a namespace that exists, because the router may have it open. The card is always new, so that its outer end is
-/// where the caller expects it.
+/// Sets up the instance's network. An existing namespace is kept, because the router may have it open. The
+/// NIC is always recreated, so that its outer end is where the caller expects it.
 pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
     let (key, name) = (spec.order.key, spec.order.key.namespace());
     if Namespace::open(&name).is_ok() {
@@ -59,13 +59,15 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
 
 /// Prepares a namespace for a sandbox.
 pub(crate) async fn configure(name: &str) -> io::Result<()> {
-    // Images often listen at port 80, and a sandbox has no capabilities.
+    // Let unprivileged processes bind low ports: images often listen on port 80, and a sandbox has no
+    // capabilities.
     Namespace::open(name)?.run(|| std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"))??;
     ip(&format!("-n {name} link set lo up")).await?;
     Ok(())
 }
 
-/// A restored copy may have the address of its original's database in its files.
+/// Blocks a restored copy from reaching the original application's databases, whose addresses may still be in
+/// its files.
 async fn block_original_databases(name: &str, spec: &Spec) -> io::Result<()> {
     let has_ipv6 = spec.order.card.iter().flat_map(|it| &it.addresses).any(|it| it.address.is_ipv6());
     for binding in spec.order.databases.values() {
@@ -91,7 +93,8 @@ async fn add_card(name: &str, card: &InstanceCard, link: &str, mtu: u32) -> io::
     Ok(())
 }
 
-/// Both ends are gone on return, whereas the kernel removes a namespace later, when nobody has it open.
+/// Deletes the instance's veth pair synchronously. Deleting only the namespace would not do: the kernel
+/// removes it later, when no process has it open.
 async fn remove_card(key: InstanceKey) -> io::Result<()> {
     let name = key.namespace();
     if ip(&format!("-n {name} link show {CARD}")).await.is_ok() {

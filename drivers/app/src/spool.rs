@@ -28,10 +28,10 @@ use crate::{
     logs::now_us,
 };
 
-/// For each application, so that one cannot fill the queue of the others.
+/// Maximum number of queued mails per application, so that one application cannot crowd out the others.
 const MAILS_MAX: usize = 5000;
 const BYTES_MAX: u64 = 256 << 20;
-/// Mail never takes the last space of the disk, which the Raft log needs.
+/// Free space that queued mail must leave on the disk for the Raft log.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 /// A temporary file of this age was left by a crash.
 const ABANDONED_AFTER_S: u64 = 3600;
@@ -45,7 +45,7 @@ pub struct MailId {
 
 pub struct Mail {
     pub recipients: Vec<String>,
-    /// Its lines end with CRLF.
+    /// The message, with CRLF line endings.
     pub message: Vec<u8>,
 }
 
@@ -56,7 +56,7 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// The key in a city without encryption. It protects nothing.
+    /// The fixed key used in a city without encryption. It protects nothing.
     pub const PUBLIC_KEY: Digest = Digest([0; 32]);
 
     pub(crate) fn new(config: &Config) -> Self {
@@ -125,12 +125,12 @@ impl Spool {
         Ok(ids)
     }
 
-    /// 0 for a mail that has left the queue.
+    /// Returns the size of a mail, or 0 if it has left the queue.
     pub fn bytes(&self, id: MailId) -> u64 {
         fs::metadata(self.file(id)).map_or(0, |file| file.len())
     }
 
-    /// The mail is durable on return.
+    /// Queues a mail. It is durable when this returns.
     pub(crate) fn add(&self, instance: InstanceKey, mail: &Mail) -> io::Result<()> {
         /// Gives the mails of one supervisor distinct names.
         static LAST_US: AtomicU64 = AtomicU64::new(0);
@@ -161,7 +161,7 @@ impl Spool {
         replace(&self.file(id), &keyring.wrap(name, &plain).map_err(io::Error::other)?.0)
     }
 
-    /// The error is `InvalidData` if the file is damaged.
+    /// Reads a mail. The error is `InvalidData` if the file is damaged.
     pub fn read(&self, id: MailId) -> io::Result<Mail> {
         let stored = Wrapped(fs::read(self.file(id))?);
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the mail's file is damaged");

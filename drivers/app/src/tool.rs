@@ -3,7 +3,7 @@
 use std::{fmt::Display, io};
 
 pub(crate) trait Context<T> {
-    /// Puts a text before the error's, and keeps its kind.
+    /// Prefixes the error's message with `text`, and keeps its kind.
     fn context(self, text: impl Display) -> io::Result<T>;
 }
 

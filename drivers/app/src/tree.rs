@@ -19,7 +19,7 @@ use scp_host::file::ignore_missing;
 
 use crate::tool::Context;
 
-/// Of a file that is read into memory.
+/// Maximum size of a file that is read into memory.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
 /// A short path to an open file, which no link or rename can change.
@@ -27,7 +27,7 @@ pub(crate) fn through(file: &impl AsRawFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-/// A path without `.` and a leading `/`. It is an error if it has `..`.
+/// Normalises a path by removing `.` and a leading `/`. Fails if it contains `..`.
 pub(crate) fn relative(path: impl AsRef<Path>) -> io::Result<PathBuf> {
     let path = path.as_ref();
     if path.components().any(|part| part == Component::ParentDir) {
@@ -39,12 +39,12 @@ pub(crate) fn relative(path: impl AsRef<Path>) -> io::Result<PathBuf> {
 pub(crate) struct Tree {
     dir: File,
     resolve: ResolveFlags,
-    /// Of the directories and files that are created; none: root.
+    /// Owner of the directories and files that are created; `None` for root.
     owner: Option<u32>,
 }
 
 impl Tree {
-    /// Links are followed as if the directory were `/`.
+    /// Opens a tree in which links are resolved as if the directory were `/`.
     pub(crate) fn rooted(dir: &Path, owner: Option<u32>) -> io::Result<Self> {
         Ok(Self {
             dir: File::open(dir)?,
@@ -53,7 +53,7 @@ impl Tree {
         })
     }
 
-    /// A path with a link in it is an error.
+    /// Opens a tree in which a path that contains a link is an error.
     pub(crate) fn without_links(dir: &Path, owner: Option<u32>) -> io::Result<Self> {
         Ok(Self { dir: File::open(dir)?, resolve: ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS, owner })
     }
@@ -67,7 +67,8 @@ impl Tree {
                 Mode::empty(),
                 self.resolve,
             ) {
-                // A rename or a mount anywhere on the node has disturbed the resolution of `..`.
+                // Retry: a concurrent rename or mount anywhere on the node can disturb the resolution of
+                // `..`.
                 Err(Errno::AGAIN) if flags.intersects(OFlags::PATH | OFlags::DIRECTORY) => {}
                 Err(Errno::LOOP) => {
                     return Err(io::Error::other(format!(
@@ -104,7 +105,7 @@ impl Tree {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// The sorted names in a directory; none if it cannot be read.
+    /// The sorted names in a directory, or an empty list if it cannot be read.
     pub(crate) fn list(&self, path: impl AsRef<Path>) -> Vec<String> {
         let mut names =
             self.dir(path).and_then(|dir| scp_host::file::names(&through(&dir))).unwrap_or_default();
@@ -132,14 +133,14 @@ impl Tree {
         Ok(dir)
     }
 
-    /// A share decides about owners by itself, and may refuse.
+    /// Changes the file's owner to the tree's owner. A share assigns owners itself, and may refuse.
     pub(crate) fn give(&self, file: &File) {
         if self.owner.is_some() {
             let _ = fchown(file, self.owner, self.owner);
         }
     }
 
-    /// The directory that holds `path`, which is created, and the path of its entry.
+    /// Creates and opens the parent directory of `path`. Returns it with the path of the entry in it.
     pub(crate) fn entry(&self, path: impl AsRef<Path>) -> io::Result<(File, PathBuf)> {
         let path = relative(path)?;
         let name = path.file_name().ok_or_else(|| io::Error::other("the path is empty"))?;
@@ -177,7 +178,7 @@ impl Tree {
     /// Replaces whatever is at `path` with a link.
     pub(crate) fn link(&self, path: impl AsRef<Path>, target: &str) -> io::Result<()> {
         let (_parent, entry) = self.entry(path)?;
-        // Another instance may be using it.
+        // Leave a correct link alone, because another instance may be using it.
         if fs::read_link(&entry).is_ok_and(|found| found == Path::new(target)) {
             return Ok(());
         }

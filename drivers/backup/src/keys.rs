@@ -19,11 +19,11 @@ use crate::restic::{self, Priority};
 
 /// Up to this number of keys, restic's own search is cheaper than finding a hint.
 const KEYS_WITHOUT_HINT_MAX: usize = 4;
-/// 128 bits, as much as a passphrase can be expected to have.
+/// Key size: 128 bits, which is as much entropy as a passphrase can be expected to have.
 const KEY_BYTES: usize = 16;
 
-/// The key with which a city opens the folders that have this passphrase. Argon2 makes guessing the passphrase from the
-/// key expensive, as restic's scrypt does for the folder itself.
+/// Derives the key with which a city opens backup folders that have this passphrase. Argon2 makes guessing
+/// the passphrase from the key expensive, as restic's scrypt does for the folder itself.
 pub fn derive(city: CityId, passphrase: &str) -> String {
     let (salt, mut key) = (format!("volume backups of {city}"), [0; KEY_BYTES]);
     let derived = Argon2::default().hash_password_into(passphrase.as_bytes(), salt.as_bytes(), &mut key);
@@ -88,7 +88,8 @@ pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
     Ok(Hint::WrongPassword)
 }
 
-/// The oldest key is the passphrase's, and the newest ones are those of current schedules.
+/// Lists the keys, most likely first. The oldest key is the passphrase's, and the newest ones are those of
+/// current schedules.
 async fn likeliest_first(repository: &Path) -> io::Result<Vec<PathBuf>> {
     let (mut entries, mut keys) = (tokio::fs::read_dir(repository.join("keys")).await?, Vec::new());
     while let Some(entry) = entries.next_entry().await? {

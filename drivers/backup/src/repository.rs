@@ -36,19 +36,19 @@ use crate::{
     restic::{self, Priority, Stalled},
 };
 
-/// Within the folder that an administrator named.
+/// Name of the repository within the folder that an administrator named.
 const NAME: &str = "scp-backups";
 const UNFINISHED: &str = "unfinished";
 const FULL: &str = "the disk of the folder is full";
 const WRONG_PASSPHRASE: &str =
     "there are backups in that folder already, and the passphrase does not open them";
-/// Of what a program says, that much is told.
+/// Maximum length of the program output that is quoted.
 const WORDS_MAX: usize = 400;
 
-/// Why something could not be done with a folder.
+/// Why an operation on a folder failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// Another server uses it in a way that allows nobody else.
+    /// Another server has exclusive use of the folder.
     #[error("another server is busy with the backups in that folder")]
     Busy,
     #[error("{0}")]
@@ -77,19 +77,20 @@ fn failed(why: impl ToString) -> FolderError {
     FolderError::Failed(why.to_string())
 }
 
-/// Where the repository of a folder is.
+/// The path of a folder's repository.
 fn place(folder: &str) -> PathBuf {
     Path::new(folder).join(NAME)
 }
 
-/// Which repository is in a folder; none: there is none, or the folder is not there.
+/// The id of the repository in a folder; `None` if there is none, or the folder is missing.
 fn identity(folder: &str) -> Option<Digest> {
-    // Written once, when the repository is made, and encrypted: no two are the same.
+    // The config file identifies the repository: it is written once, at creation, and encrypted, so no two
+    // are the same.
     fs::read(place(folder).join("config")).ok().map(|config| Digest(Sha256::digest(config).into()))
 }
 
-/// Whether a folder is there, and which repository is in it. A share whose server is gone answers never: then no thread waits for
-/// it but one of its own.
+/// Returns whether a folder exists, and which repository is in it. A share whose server is gone never
+/// responds, so the check runs on a dedicated thread.
 pub async fn look(folder: &str) -> Option<Option<Digest>> {
     let (tell, seen) = oneshot::channel();
     let folder = folder.to_owned();
@@ -116,7 +117,7 @@ pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
     identity.ok_or_else(|| failed(format!("{folder} does not keep what is written to it")))
 }
 
-/// A repository that this server sees.
+/// A repository that this server can access.
 #[derive(Clone)]
 pub struct Repository {
     folder: String,
@@ -191,7 +192,7 @@ impl Repository {
         said(self.progress.watch(child.id(), child.wait_with_output()).await?.map_err(failed)?)
     }
 
-    /// Locks of programs that are gone are no obstacle.
+    /// Removes the locks of processes that have exited.
     pub async fn unlock(&self) -> Result<()> {
         self.run(&["unlock"]).await.map(drop)
     }
@@ -199,7 +200,7 @@ impl Repository {
     async fn snapshots(&self, tags: Option<&str>) -> Result<Vec<Snapshot>> {
         let tags: Vec<&str> = tags.into_iter().flat_map(|tags| ["--tag", tags]).collect();
         let said = self.run(&[&["snapshots", "--json", "--no-lock"], &tags[..]].concat()).await?;
-        // An empty repository says null.
+        // An empty repository prints `null`.
         serde_json::from_str::<Option<Vec<Snapshot>>>(&said).map(Option::unwrap_or_default).map_err(failed)
     }
 
@@ -208,8 +209,9 @@ impl Repository {
         Ok(self.snapshots(None).await?.iter().filter_map(saved).collect())
     }
 
-    /// Forgets backups of a volume that are older than the schedule keeps them, and what was begun and not finished.
-    /// `gone`: the time, where the volume does not exist any more; then its last backups go too. Gives how many there are still.
+    /// Forgets a volume's backups that are older than the schedule retains, and unfinished ones. `gone` is
+    /// the current time if the volume no longer exists; its last backups then expire too. Returns the number
+    /// of remaining backups.
     pub async fn forget(
         &self,
         schedule: ResourceId,
@@ -237,7 +239,8 @@ impl Repository {
             Every::Day => ("--keep-daily", "1d"),
             Every::Week => ("--keep-weekly", "7d"),
         };
-        // Those that were asked for out of turn stay for a while beside the one of their day.
+        // Keep all recent backups, so that an unscheduled backup stays for a while beside the scheduled one
+        // of the same day.
         let rule = [kept, &keep_text, "--keep-within", recent];
         self.run(&[&["forget", "--group-by", "", "--tag", &tags], &rule[..]].concat()).await?;
         Ok(self.snapshots(Some(&tags)).await?.len())
@@ -251,7 +254,7 @@ impl Repository {
         self.run(&[&["forget"], &ids[..]].concat()).await.map(drop)
     }
 
-    /// Gives free what no backup needs.
+    /// Frees the data that no backup needs.
     pub async fn prune(&self) -> Result<()> {
         let child = restic::spawn(self.command(Priority::Background, &["prune"])).map_err(unstartable)?;
         self.finish(child).await.map(drop)
@@ -259,13 +262,14 @@ impl Repository {
 
     /// Removes all backups of a project, and every block that only they had.
     pub async fn erase(&self, project: ProjectId) -> Result<()> {
-        // Each id is an argument of restic.
+        // Maximum number of ids per restic call, because each id is a command-line argument.
         const IDS_MAX: usize = 1000;
         let tag = format!("project:{project}");
         for snapshots in self.snapshots(Some(&tag)).await?.chunks(IDS_MAX) {
             self.forget_these(snapshots).await?;
         }
-        // By default restic leaves some unused blocks in packs that are still needed.
+        // Set `--max-unused`, because by default restic leaves some unused blocks in packs that are still
+        // needed.
         self.run(&["prune", "--max-unused", "0"]).await?;
         match self.snapshots(Some(&tag)).await?.len() {
             0 => Ok(()),
@@ -336,7 +340,7 @@ fn understood(why: &str) -> FolderError {
     }
 }
 
-/// What a program said last is what stopped it.
+/// A program's last message, which is the error that stopped it.
 fn last_words(why: &str) -> String {
     let mut lines = why.lines().map(str::trim).filter(|line| !line.is_empty());
     let words = lines.next_back().unwrap_or("restic failed without a word");

@@ -35,18 +35,20 @@ impl MemberHome {
         copies(&disks(&self.paths).join(disk.to_string()))
     }
 
-    /// The directory of its image.
+    /// The directory of the member's disk image.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.disk
             .map_or_else(|| self.dir(), |disk| self.copies_on(disk).join(name(self.database, self.epoch)))
     }
 
-    /// Fails while its disk is missing. Otherwise [`Self::data_dir`] exists afterwards, if it is on an added disk.
+    /// Fails while the member's disk is missing. Otherwise ensures that [`Self::data_dir`] exists, if it is
+    /// on an added disk.
     pub(crate) fn require_disk(&self) -> io::Result<()> {
         let Some(disk) = self.disk else { return Ok(()) };
-        // Not with its parents: those are there when the disk is.
+        // Do not create the parents: they exist when the disk is mounted.
         let created = match fs::DirBuilder::new().mode(0o700).create(self.data_dir()) {
-            // The kernel's cache still has the name when the file system has failed.
+            // Check the directory itself, because the kernel's cache still has its name after the file system
+            // has failed.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 fs::metadata(self.data_dir()).map(drop)
             }
@@ -63,7 +65,7 @@ pub(crate) fn remove(paths: &Paths, database: ResourceId, epoch: Epoch) -> io::R
     remove_named(&disks(paths), &name(database, epoch))
 }
 
-/// The same for any directory in `copies`.
+/// Deletes a named directory in `copies` from the added disks: now, or when a missing disk returns.
 pub(crate) fn remove_named(disks: &Path, name: &str) -> io::Result<()> {
     for disk in fs::read_dir(disks).into_iter().flatten().flatten().map(|entry| entry.path()) {
         let is_gone = match fs::remove_dir_all(copies(&disk).join(name)) {

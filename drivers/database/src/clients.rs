@@ -21,19 +21,21 @@ use crate::{
     lease::{Lease, since_boot},
 };
 
-/// Without a lease answers are held for so long, as an election may be all that is the matter. Then the client is cut off.
+/// How long responses are held back while the primary has no lease, because the cause may be just an
+/// election. After that, the client is disconnected.
 const HELD_FOR: Duration = Duration::from_secs(3);
-/// So long open transactions have to end. New clients wait meanwhile, and for the next primary.
+/// Time allowed for open transactions to end. New clients wait meanwhile, and then for the next primary.
 pub(crate) const FINISHED_WITHIN: Duration = Duration::from_secs(4);
 
-/// Connections pass through two processes, the proxy and the gate. Each holds this lock, shared.
+/// Takes the lock on client connections. They pass through two processes, the proxy and the gateway, each of
+/// which holds it in shared mode.
 fn lock(running: &Path, how: FlockOperation) -> io::Result<fs::File> {
     let file = scp_host::file::create_private(&running.join("clients"))?;
     flock(&file, how)?;
     Ok(file)
 }
 
-/// Waits until all clients have left, for a while.
+/// Waits a limited time for all clients to disconnect.
 pub(crate) async fn let_finish(running: &Path) {
     let until = Instant::now() + FINISHED_WITHIN;
     while lock(running, FlockOperation::NonBlockingLockExclusive).is_err() && Instant::now() < until {
@@ -44,7 +46,7 @@ pub(crate) async fn let_finish(running: &Path) {
 pub(crate) struct Connection {
     engine: TcpStream,
     lease: Lease,
-    /// Until then the lease need not be read again.
+    /// The lease need not be read again before this time.
     leased_until: Duration,
     pause: Pin<Box<Sleep>>,
     _lock: fs::File,
@@ -86,7 +88,7 @@ impl AsyncRead for Connection {
         to: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.leased_until <= since_boot() {
-            // A connection without an answer on its way loses nothing by staying open.
+            // Wait for the lease only once a response is pending, so that idle connections stay open.
             ready!(self.engine.poll_peek(context, &mut ReadBuf::new(&mut [0])))?;
             ready!(self.pause.as_mut().poll(context));
             self.leased_until = self.lease.end();

@@ -11,10 +11,11 @@ use crate::{
     version::Programs,
 };
 
-/// For a conversion that keeps working. Rebuilding the indexes of a large database takes hours.
+/// Time limit for a conversion that keeps working. Rebuilding the indexes of a large database takes hours.
 const WORKING_MAX: Duration = Duration::from_secs(48 * 3600);
 
-/// Rebuilt indexes need room beside the data, and so do the logs of a restore if the conversion fails.
+/// Checks the free space. Rebuilt indexes need some next to the data, and so do the logs of a restore if the
+/// conversion fails.
 pub(crate) fn check_space(site: &Site) -> io::Result<()> {
     let disk = rustix::fs::statvfs(&site.data)?;
     let (used, free) = (disk.f_blocks - disk.f_bfree, disk.f_bavail);
@@ -28,7 +29,8 @@ pub(crate) fn check_space(site: &Site) -> io::Result<()> {
     )))
 }
 
-/// Afterwards the data is of the target version, and the sandbox has the target's root. After an error the data is unusable.
+/// Converts the data to the target version, and gives the sandbox the target's root. After an error the data
+/// is unusable.
 pub(crate) async fn convert(
     kind: database::Engine,
     site: &Site,
@@ -46,7 +48,7 @@ pub(crate) async fn convert(
     if kind == database::Engine::Postgres {
         let root = combine(&target.root, &site.programs.root, &both)?;
         let created = sandboxes.ensure(&Sandbox { root, ..sandbox.clone() }).await;
-        // The sandbox has its own mount.
+        // Unmount the combined root here, because the sandbox has its own mount of it.
         separate(&both)?;
         created?;
         let converted = engine.convert_files(&site.programs.version, locale);
@@ -57,7 +59,8 @@ pub(crate) async fn convert(
     vitals.while_working(WORKING_MAX, engine.complete_conversion()).await.unwrap_or_else(stalled)
 }
 
-/// A root in which the programs of both run. The new one's libraries hide those of the same name.
+/// Builds a root in which the programs of both versions run. The new one's libraries hide those of the same
+/// name.
 fn combine(new: &Root, old: &Root, at: &Path) -> io::Result<Root> {
     separate(at)?;
     fs::create_dir_all(at.join("usr"))?;

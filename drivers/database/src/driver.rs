@@ -52,13 +52,14 @@ use crate::{
     storage, tls, version,
 };
 
-/// Hints wait here; one that does not fit is lost, and found by the next observation.
+/// Capacity of the event queue. An event that does not fit is dropped, and the next observation makes up for
+/// it.
 const EVENTS_MAX: usize = 256;
-/// Most roles are taken in so soon; what takes longer is told when it is done.
+/// Most role changes finish within this time. Slower ones are reported when they are done.
 const TAKEN_WITHIN: Duration = Duration::from_secs(1);
 const UP_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// First word of the command line that makes the program the proxy.
+/// First argument that makes the executable run as the proxy.
 pub const PROXY: &str = "database-proxy";
 
 #[derive(Debug, Clone)]
@@ -66,9 +67,9 @@ pub struct Config {
     pub paths: Paths,
     pub identity: PathBuf,
     pub me: NodeId,
-    /// Of all nodes' gates.
+    /// The port of every node's gateway.
     pub gate_port: u16,
-    /// The program that can be the proxy.
+    /// The executable that is started as the proxy.
     pub program: PathBuf,
     pub keys: scp_host::keys::Keyring,
 }
@@ -76,7 +77,7 @@ pub struct Config {
 struct Running {
     orders: watch::Sender<Arc<EnsureMember>>,
     said: watch::Receiver<MemberFact>,
-    /// None before it was there for the first time.
+    /// `None` until the engine has been set up for the first time.
     engine: watch::Receiver<Option<Arc<dyn engine::Engine>>>,
     probe: Arc<Probe>,
     task: MemberThread,
@@ -93,9 +94,9 @@ pub struct Databases {
     proxy: tokio::sync::Mutex<ProxySilence>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
-    /// Who may keep backups.
+    /// The nodes that may store backups.
     nodes: watch::Sender<Arc<BackupNodes>>,
-    /// Held while a backup is restored on trial.
+    /// Held while a test restore runs.
     trials: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -114,7 +115,7 @@ impl Databases {
         self.config.me
     }
 
-    /// The released name of [`Self::send_endpoints`].
+    /// Alias of [`Self::send_endpoints`], under its released name.
     pub async fn tell(&self, endpoints: &Endpoints) -> io::Result<()> {
         self.send_endpoints(endpoints).await
     }
@@ -162,7 +163,8 @@ impl Databases {
         fetched.discard().map(|()| fetched)
     }
 
-    /// Starts or resumes storing files of a chain. `files` has their id, and the project of the database that starts from them.
+    /// Starts or resumes storing the files of a backup chain. `files` gives their id, and the project of the
+    /// database that will be restored from them.
     pub fn fetch_chain(&self, files: KeyName, original: &DatabaseDescription) -> io::Result<FetchedBackup> {
         FetchedBackup::open(self.vaults(), &self.config.keys, files, original.engine_secret)
     }
@@ -177,7 +179,8 @@ impl Databases {
         Secrets::derive(&self.config.keys, name, spec.encryption, spec.secret).map_err(io::Error::other)
     }
 
-    /// Renews the leases of primaries here. The endpoints have everything that the city had decided at that moment.
+    /// Renews the leases of this node's primaries. The endpoints reflect all of the city's decisions up to
+    /// `as_of`.
     pub fn renew_leases(&self, endpoints: &Endpoints, as_of: tokio::time::Instant) {
         for (id, _) in endpoints.databases.iter().filter(|(_, endpoint)| endpoint.is_served_by(self.me())) {
             if let Err(error) = Lease::of(&self.config.paths.run, *id).renew_by_city(as_of) {
@@ -186,7 +189,7 @@ impl Databases {
         }
     }
 
-    /// What the proxy is to show the clients of a database: key and certificate, in PEM.
+    /// Sets the key and certificate, in PEM, that the proxy presents to a database's clients.
     pub fn set_certificate(&self, id: ResourceId, pem: &str) -> io::Result<()> {
         tls::store(&self.config.paths.run, id, pem)
     }
@@ -195,12 +198,12 @@ impl Databases {
         fs::remove_file(tls::file(&self.config.paths.run, id))
     }
 
-    /// A connection to a database's primary, as a client has it.
+    /// Opens a client connection to a database's primary.
     pub async fn open(&self, id: ResourceId) -> io::Result<UnixStream> {
         proxy::open(&self.config.paths.run, id, ConnectionKind::Write).await
     }
 
-    /// What the engine of the member here said last, at most so many bytes.
+    /// The last `bytes_max` bytes of the log of the local member's engine.
     pub fn log(&self, id: ResourceId, bytes_max: u64) -> io::Result<Vec<u8>> {
         let newest = epochs(&self.config.paths.database(id)).into_iter().max();
         let newest = newest.ok_or_else(|| io::Error::other("no member of it is on this server"))?;
@@ -238,7 +241,7 @@ impl Databases {
         self.running_engine(id)?.transactions().await
     }
 
-    /// What the member here is busy with.
+    /// The local member's current activity.
     pub async fn activity(&self, id: ResourceId) -> io::Result<Activity> {
         let engine = self.running_engine(id)?;
         let disk = rustix::fs::statvfs(self.config.paths.mounted(id))?;
@@ -271,7 +274,7 @@ impl Databases {
         timeout(UP_WITHIN, up).await.map_err(|_| io::Error::other("the proxy does not come up"))?
     }
 
-    /// Removes what test restores have left on this node, which may be of any database. False: one is running.
+    /// Removes what test restores of any database have left on this node. Returns false if one is running.
     pub async fn remove_test_restore(&self) -> io::Result<bool> {
         crate::backup::remove_remains(&self.vaults(), &self.sandboxes, self.config.me, &self.config.paths.run)
             .await
@@ -300,7 +303,7 @@ impl Databases {
             return Err(DriverError::Fenced { doing, got: order.epoch.0, granted: newest.0 });
         }
         if order.role != Role::Dormant {
-            // An engine that runs goes on with its last order.
+            // If the keys are locked, fail here. A running engine keeps its last configuration.
             Secrets::of(&self.config.keys, order)
                 .map_err(|locked| DriverError::retryable(doing.clone(), locked))?;
         }
@@ -314,7 +317,7 @@ impl Databases {
         Ok(vec![Fact::Member(fact)])
     }
 
-    /// Passes the order on to the member, which begins with it if it is not there yet.
+    /// Passes the request to the member, and starts the member if it is not running yet.
     fn order(&self, order: &EnsureMember, doing: String) -> Result<watch::Receiver<MemberFact>, DriverError> {
         let mut members = self.members();
         let key = (order.database, order.epoch);
@@ -374,7 +377,7 @@ impl Databases {
 }
 
 fn remove_files(paths: &Paths, id: ResourceId, epochs: &[Epoch], up_to: Epoch) -> io::Result<()> {
-    // Also of `up_to`, whose directory a restored system disk may lack.
+    // Include `up_to`, whose directory a restored system disk may lack.
     epochs.iter().chain([&up_to]).try_for_each(|epoch| crate::added_disk::remove(paths, id, *epoch))?;
     for dir in [paths.running(id), paths.database(id)] {
         ignore_missing(fs::remove_dir_all(&dir))?;

@@ -39,43 +39,44 @@ use self::vitals::Vitals;
 use crate::secrets::{BackupKeys, Secrets};
 use crate::{backup::source::BackupSource, mariadb::MariaDb, postgres::Postgres, reach, version::Programs};
 
-/// Where a replica finds its primary, inside its sandbox: the proxy listens there.
+/// The port at which a replica finds its primary, inside its sandbox. The proxy listens there.
 pub(crate) const UPSTREAM_PORT: u16 = 6432;
-/// Where a primary gives copies of itself, inside its sandbox, if its engine does not do so by itself.
+/// The port at which a primary serves copies of its data, inside its sandbox, if its engine does not do so
+/// itself.
 pub(crate) const COPY_PORT: u16 = 6433;
 /// Crash recovery takes as long as it needs. A start has failed when the engine neither answers nor uses its disk for this long.
 const START_STALLED_AFTER: Duration = Duration::from_secs(150);
-/// For an engine that keeps working, as in Debian's own unit for PostgreSQL.
+/// Shutdown timeout for an engine that keeps working, as in Debian's own unit for PostgreSQL.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3600);
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// The platform's own user.
 pub(crate) const ADMIN: &str = "scp";
 
-/// A member's place on this node. It is no `Debug`, because it has secrets.
+/// A member's location and settings on this node. It does not implement `Debug`, because it holds secrets.
 #[derive(Clone)]
 pub(crate) struct Site {
     pub(crate) sandboxes: Sandboxes,
-    /// Of the sandbox.
+    /// Name of the sandbox.
     pub(crate) name: String,
-    /// What is `/data` inside.
+    /// The directory that is `/data` inside the sandbox.
     pub(crate) data: PathBuf,
     pub(crate) owner: u32,
     pub(crate) pid: PathBuf,
     pub(crate) log: PathBuf,
     pub(crate) me: NodeId,
     pub(crate) resources: Resources,
-    /// Those of the database's owner.
+    /// The settings that the database's owner has chosen.
     pub(crate) settings: watch::Receiver<Settings>,
-    /// [`Secrets::password`] of the database whose data the engine has.
+    /// [`Secrets::password`] of the database that the engine's data came from.
     pub(crate) secret: Digest,
-    /// They change with a conversion.
+    /// The current secrets, which change when the database is converted.
     pub(crate) secrets: watch::Receiver<Secrets>,
     pub(crate) database: ResourceId,
-    /// Where the proxy of this node is found.
+    /// The run directory in which this node's proxy is found.
     pub(crate) run: PathBuf,
     pub(crate) programs: Programs,
-    /// The backups that its data belongs to.
+    /// The backup period that the member's data belongs to.
     pub(crate) period: Period,
 }
 
@@ -84,17 +85,17 @@ impl Site {
         self.secrets.borrow().backups
     }
 
-    /// Those of the owner's settings that are valid for the engine's memory.
+    /// The owner's settings that are valid for the engine's memory.
     pub(crate) fn valid_settings(&self, engine: database::Engine) -> Vec<(&'static Setting, String)> {
         settings::valid(engine, &self.settings.borrow(), self.resources.memory_mib)
     }
 
-    /// For a restore, which the owner's timeouts must not end.
+    /// Drops the owner's settings for a restore, so that the owner's timeouts cannot abort it.
     pub(crate) fn with_default_settings(self) -> Self {
         Self { settings: watch::channel(Settings::new()).1, ..self }
     }
 
-    /// Runs a line of shell inside. All its programs have to end well.
+    /// Runs a shell command line in the sandbox. All of its programs must succeed.
     pub(crate) async fn shell(&self, script: &str, from: Stdio, to: Stdio) -> io::Result<()> {
         let words = ["bash", "-o", "pipefail", "-c", script];
         let password = self.password();
@@ -126,7 +127,7 @@ impl Site {
         program.is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)")) || libraries.is_used_by(pid)
     }
 
-    /// Starts the engine, and waits until it answers. If it ends before, its log says why.
+    /// Starts the engine, and waits until it responds. If it exits first, its log says why.
     pub(crate) async fn launch(
         &self,
         words: &[&str],
@@ -142,7 +143,7 @@ impl Site {
         }
     }
 
-    /// Sends the engine one signal after the other until it has ended, and then ends it by force.
+    /// Sends the engine one signal after another until it exits, and finally kills it.
     pub(crate) async fn end(&self, signals: &[Signal]) -> io::Result<()> {
         for signal in signals {
             let Some(pid) = process::find(&self.pid) else { return Ok(()) };
@@ -157,7 +158,8 @@ impl Site {
         process::kill(&self.pid).await
     }
 
-    /// Waits until nobody answers for the primary any more, for a while.
+    /// Waits up to `within` until the sandbox's upstream port, which leads to the primary, refuses
+    /// connections.
     pub(crate) async fn is_closed(&self, within: Duration) {
         let address = (Ipv4Addr::LOCALHOST, UPSTREAM_PORT).into();
         let closed = async {
@@ -175,12 +177,12 @@ impl Site {
         self.vitals().while_working(SHUTDOWN_TIMEOUT, self.gone()).await.is_some()
     }
 
-    /// Waits for its end, without a limit.
+    /// Waits for the engine to exit, without a time limit.
     pub(crate) async fn gone(&self) {
         gone(&self.pid).await;
     }
 
-    /// Of the platform's own user, the same at all members.
+    /// Password of the platform's own user, the same on all members.
     pub(crate) fn password(&self) -> String {
         Digest(Sha256::new().chain_update(b"admin").chain_update(self.secret.0).finalize().into()).to_string()
     }
@@ -198,7 +200,7 @@ pub(crate) fn engine_of(engine: database::Engine, site: Site) -> Arc<dyn Engine>
     }
 }
 
-/// A time as engines' tools print it: `2026-03-01 14:30:00.123`, or `20260301  4:30:00`. UTC.
+/// Parses a UTC time as the engines' tools print it: `2026-03-01 14:30:00.123`, or `20260301  4:30:00`.
 pub(crate) fn moment(text: &str) -> io::Result<Timestamp> {
     let digits: Vec<u8> = text.replace("  ", " 0").bytes().filter(u8::is_ascii_digit).collect();
     let number = |at: std::ops::Range<usize>| {
@@ -227,12 +229,14 @@ pub(crate) fn read_end(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(end)
 }
 
-/// The first offset from `offset` on that was not freed. See [`crate::engine_log`].
+/// Returns the first offset from `offset` on that is not in a hole punched into the log. See
+/// [`crate::engine_log`].
 pub(crate) fn after_hole(file: &fs::File, offset: u64) -> u64 {
     rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)).unwrap_or(offset)
 }
 
-/// Writes a file of settings whole or not at all. A full disk must not leave it empty: that would mean to wait for no replica.
+/// Writes a settings file atomically. A full disk must not leave it empty, because commits would then wait
+/// for no replica.
 pub(crate) fn write_settings(path: PathBuf, text: impl AsRef<[u8]>) -> io::Result<()> {
     if fs::read(&path).is_ok_and(|before| before == text.as_ref()) {
         return Ok(());
@@ -247,7 +251,7 @@ pub(crate) fn open_to_all(dir: &Path) -> io::Result<()> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
     Primary,
-    /// Takes no writes.
+    /// The engine accepts no writes.
     Replica {
         follows: bool,
     },
@@ -257,11 +261,11 @@ pub(crate) enum Mode {
 pub(crate) struct Seen {
     pub(crate) is_replica: bool,
     pub(crate) is_following: bool,
-    /// How far it is. A timeline of 0 is not known.
+    /// The engine's log position. A timeline of 0 is unknown.
     pub(crate) position: Position,
-    /// Replicas that follow it, and how far they are.
+    /// The replicas that follow the engine, with their positions.
     pub(crate) followers: BTreeMap<NodeId, u64>,
-    /// False also if the engine's poll does not show that.
+    /// Whether commits are waiting for a replica. Also false if the engine's poll cannot tell.
     pub(crate) has_waiting_commits: bool,
 }
 
@@ -269,30 +273,31 @@ pub(crate) struct Seen {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replay {
     pub(crate) offset: u64,
-    /// Until it has, [`Seen::position`] may be too low.
+    /// Whether the replica has read all of its local log. Until then, [`Seen::position`] may be too low.
     pub(crate) has_read_all: bool,
 }
 
-/// A part of an engine's log that is complete.
+/// A closed file of an engine's log (WAL or binlog).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Log {
     pub(crate) name: String,
-    /// Which of what was written is in it: from this number up to that one. A note that others need has both alike.
+    /// The log position at which the file starts. For a metadata file that other files need, `from` equals
+    /// `to`.
     pub(crate) from: u64,
     pub(crate) to: u64,
     pub(crate) path: PathBuf,
 }
 
-/// What a former primary has, and the present one has not.
+/// Transactions that a former primary has and the current one lacks.
 #[derive(Debug, Clone)]
 pub(crate) struct LeftOver {
-    /// When the first of them was.
+    /// Time of the first of these transactions.
     pub(crate) at: Timestamp,
     pub(crate) transactions: u64,
     pub(crate) logs: Vec<Log>,
 }
 
-/// A connection as a program has it.
+/// Converts a connection to a standard stream of a child process.
 pub(crate) fn whole(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
     let descriptor = stream.into();
     rustix::io::ioctl_fionbio(&descriptor, false)?;
@@ -301,7 +306,7 @@ pub(crate) fn whole(stream: impl Into<OwnedFd>) -> io::Result<Stdio> {
 
 #[async_trait]
 pub(crate) trait Engine: BackupSource {
-    /// Makes an empty one.
+    /// Creates an empty database.
     async fn create(&self, locale: Option<&str>) -> io::Result<()>;
     /// Fails if the data of this stopped engine must not be converted. The engine is stopped afterwards unless it fails.
     async fn check_convertible(&self) -> io::Result<()> {
@@ -315,18 +320,18 @@ pub(crate) trait Engine: BackupSource {
     async fn complete_conversion(&self) -> io::Result<()>;
     /// Applies the site's settings to an engine that runs, as far as that is possible without a restart.
     async fn apply_settings(&self) -> io::Result<()>;
-    /// Whether a restart would apply the rest.
+    /// Whether some settings take effect only after a restart.
     async fn needs_restart(&self) -> io::Result<bool> {
         Ok(false)
     }
-    /// Whether the primary answers from here.
+    /// Checks that the primary is reachable from this member.
     async fn reach(&self) -> io::Result<()>;
-    /// Copies the primary again; what was there goes.
+    /// Replaces the member's data with a new copy of the primary's.
     async fn copy(&self) -> io::Result<()>;
-    /// What has been a primary's data becomes a replica's.
+    /// Turns a former primary's data into a replica's.
     async fn rewind(&self) -> io::Result<()>;
     fn is_running(&self) -> bool;
-    /// Until it answers.
+    /// Starts the engine and waits until it responds.
     async fn start(&self, mode: Mode) -> io::Result<()>;
     /// Writes changed pages while the engine still serves, so that a planned shutdown is short.
     async fn prepare_stop(&self) -> io::Result<()>;
@@ -337,13 +342,15 @@ pub(crate) trait Engine: BackupSource {
     /// Shuts the engine down, and waits while it is working. A hung one is killed.
     async fn stop(&self) -> io::Result<()>;
     async fn look(&self) -> io::Result<Seen>;
-    /// Whether it cannot answer before it has more of the log than is there. Its primary may not have that either.
+    /// Whether the engine cannot accept queries until it gets more log than it has. Its primary may lack that
+    /// log too.
     fn lacks_log(&self) -> bool;
     /// Whether a replica needs log that its primary has removed.
     fn needs_removed_log(&self) -> bool {
         false
     }
-    /// The names of the next logs that such a replica could take from the archive.
+    /// The names of the next log files that a replica needs from the archive, because its primary has removed
+    /// them.
     fn missing_logs(&self) -> Option<Vec<String>> {
         None
     }
@@ -351,7 +358,8 @@ pub(crate) trait Engine: BackupSource {
     async fn install_logs(&self, _names: &[String]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Of a replica that runs. The default is for an engine that has applied its log when it has started.
+    /// The replay progress of a running replica. The default suits an engine that has applied its log once it
+    /// has started.
     async fn replay(&self) -> io::Result<Replay> {
         Ok(Replay { offset: 0, has_read_all: true })
     }
@@ -359,25 +367,25 @@ pub(crate) trait Engine: BackupSource {
     async fn write_probe(&self, socket: &Path) -> io::Result<()>;
     /// How many commits of clients have waited for a replica for more than a second.
     async fn waiting_commits(&self) -> io::Result<u64>;
-    /// What it is busy with. Of its disk it says nothing.
+    /// The engine's current activity, without disk usage.
     async fn activity(&self) -> io::Result<Activity>;
     /// A counter of the transactions that have ended. It may restart with the engine.
     async fn transactions(&self) -> io::Result<u64>;
-    /// Of a former primary that does not run, while the present one can be reached.
+    /// The diverged transactions of a stopped former primary. The current primary must be reachable.
     async fn left_over(&self) -> io::Result<Option<LeftOver>>;
-    /// Of a replica that runs.
+    /// Starts or stops replication on a running replica.
     async fn follow(&self, follows: bool) -> io::Result<()>;
     async fn promote(&self) -> io::Result<()>;
-    /// After it, others can be rewound to what this one became.
+    /// Writes a checkpoint, after which other members can be rewound to this one.
     async fn checkpoint(&self) -> io::Result<()>;
     async fn ask(&self, asked: &Asked) -> io::Result<()>;
-    /// Whom it was told to ask last.
+    /// The acknowledgements that the engine was last configured to require.
     fn asked(&self) -> Option<Asked>;
-    /// Users with what their passwords are checked against, databases and their extensions.
+    /// Reconciles the users with their password verifiers, the databases and their extensions.
     async fn settle(&self, asked: &EnsureMember) -> io::Result<()>;
-    /// Takes writes no more while its disk is nearly full, so that what is there stays whole.
+    /// Rejects writes while the disk is nearly full, to keep the existing data intact.
     async fn guard(&self, is_full: bool) -> io::Result<()>;
-    /// Whether a primary that has begun is ready for the first commits of clients.
+    /// Whether a newly started primary is ready for clients' first commits.
     async fn is_ready_for_commits(&self) -> io::Result<bool> {
         Ok(true)
     }

@@ -19,14 +19,15 @@ use scp_model::keys::{KeyName, Wrapped};
 use crate::engine::read_end;
 
 const BYTES_MAX: u64 = 16 << 20;
-/// At least half of it is available when the disk fills up: some ten thousand lines.
+/// Space reserved for the log. At least half of it is available when the disk fills up: some ten thousand
+/// lines.
 const RESERVED_BYTES: u64 = 8 << 20;
 /// The unit of `st_blocks`.
 const SECTOR_BYTES: u64 = 512;
 
-/// So much of a log in memory is kept. The sandbox is charged for it.
+/// How much of a log is retained in memory. The sandbox is charged for it.
 const IN_MEMORY_BYTES: u64 = 1 << 20;
-/// So much of it outlasts a reboot.
+/// How much of the log survives a reboot.
 const STORED_BYTES: u64 = 64 << 10;
 
 /// The log of an encrypted member.
@@ -41,7 +42,7 @@ impl Private<'_> {
         self.log.with_extension("log.sealed")
     }
 
-    /// While the engine is stopped: has the log lead to `memory`, with the end that it had before.
+    /// Redirects the log to `memory`, keeping its previous end. The engine must be stopped.
     pub(crate) fn move_to(&self, memory: &Path) -> io::Result<()> {
         if self.log.is_symlink() && self.log.exists() {
             return Ok(());
@@ -80,10 +81,10 @@ fn trim(log: &fs::File, seen: &fs::Metadata) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves a log that has grown large to `NAME.log.1`, and renews its reserve.
+/// Rotates a large log to `NAME.log.1`, and preallocates disk space for the next lines.
 pub(crate) fn maintain(log: &Path) -> io::Result<()> {
     let Ok(seen) = fs::metadata(log) else { return Ok(()) };
-    // Errors quote rows, and release 0.3 let every account read them.
+    // Make the log private: error messages quote tenants' rows, and release 0.3 left it world-readable.
     if seen.mode() & 0o077 != 0 {
         let private = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o600));
         let _ = private(&log.with_extension("log.1"));
@@ -97,13 +98,14 @@ pub(crate) fn maintain(log: &Path) -> io::Result<()> {
         let copied = fs::copy(log, log.with_extension("log.1"))?;
         remove_start(&open()?, (copied - 1) / seen.blksize() * seen.blksize())?;
     } else if seen.blocks() * SECTOR_BYTES < seen.len() + RESERVED_BYTES / 2 {
-        // A full disk leaves the reserve as it is.
+        // Ignore errors: on a full disk, the space that is already reserved remains.
         let _ = fallocate(open()?, FallocateFlags::KEEP_SIZE, seen.len(), RESERVED_BYTES);
     }
     Ok(())
 }
 
-/// ext4 and XFS keep what was appended since the copy. Other file systems lose it.
+/// Removes the start of a log. On ext4 and XFS, what was appended since the copy is kept; other file systems
+/// lose it.
 fn remove_start(log: &fs::File, bytes: u64) -> io::Result<()> {
     fallocate(log, FallocateFlags::COLLAPSE_RANGE, 0, bytes).or_else(|_| log.set_len(0))
 }

@@ -19,18 +19,19 @@ use scp_model::{NodeId, ResourceId, endpoint::NodeAddress};
 
 use crate::{paths::running, reach::Way};
 
-/// Less than the silence after which the leader declares a node down.
+/// Duration of a lease. It is shorter than the silence after which the leader declares a node down.
 const LASTS: Duration = Duration::from_secs(2);
-/// Witnesses are asked when less is left. The city renews it each second, so as a rule they are not.
+/// Witnesses are asked for a renewal when less than this is left. The city renews the lease each second, so
+/// this is rarely needed.
 const RENEW_BELOW: Duration = Duration::from_millis(700);
 
 const BY_CITY: &str = "lease-by-city";
 const BY_WITNESS: &str = "lease-by-witness";
-/// On a witness: when the last lease ends that it gave, and whom it gives them.
+/// A witness's record of when the last lease that it granted ends, and to whom it grants leases.
 const GRANTED: &str = "lease-granted";
 const GRANTED_TO: &str = "lease-granted-to";
 
-/// Atomic, and not synced: no lease outlives a boot, and a slow disk must not delay one.
+/// Replaces a file atomically, without syncing: no lease outlives a boot, and a slow disk must not delay one.
 fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
     scp_host::file::write_private(&temporary, content)?;
@@ -41,7 +42,7 @@ pub(crate) fn since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the server booted in the past")
 }
 
-/// The leases of the member on this node: those that it holds, and those that it gives.
+/// The leases that the member on this node holds and grants.
 pub(crate) struct Lease {
     database: ResourceId,
     dir: PathBuf,
@@ -61,7 +62,7 @@ impl Lease {
         replace(&self.dir.join(name), (begins + LASTS).as_millis().to_string().as_bytes())
     }
 
-    /// When the one ends that it holds.
+    /// When the currently held lease ends.
     pub(crate) fn end(&self) -> Duration {
         if scp_mutant::on("lease-never-ends") {
             return Duration::MAX;
@@ -69,17 +70,18 @@ impl Lease {
         self.read(BY_CITY).max(self.read(BY_WITNESS))
     }
 
-    /// The city had no later primary at that moment.
+    /// Renews the lease, given that the city had appointed no newer primary at the instant `at`.
     pub(crate) fn renew_by_city(&self, at: tokio::time::Instant) -> io::Result<()> {
         self.write(BY_CITY, since_boot().saturating_sub(at.elapsed()))
     }
 
-    /// For how long [`Self::renew_by_witnesses`] has nothing to do.
+    /// Time until [`Self::renew_by_witnesses`] has work to do.
     pub(crate) fn renewal_due_in(&self) -> Duration {
         self.end().saturating_sub(since_boot() + RENEW_BELOW).min(LASTS)
     }
 
-    /// Asks them, if it ends soon. Without any there is no successor, or the owner accepts that a failover loses something.
+    /// Requests a renewal from the witnesses if the lease expires soon. If there are no witnesses, either no
+    /// member can take over, or the owner accepts data loss in a failover.
     pub(crate) async fn renew_by_witnesses(&self, way: &Way, witnesses: &[NodeAddress]) -> io::Result<()> {
         let asked_at = since_boot();
         if self.end() > asked_at + RENEW_BELOW {
@@ -98,7 +100,7 @@ impl Lease {
         fs::read_to_string(self.dir.join(GRANTED_TO)).ok()?.parse().ok()
     }
 
-    /// Says whose witness this member is from now on.
+    /// Sets the primary for which this member is a witness from now on.
     pub(crate) fn set_grantee(&self, primary: Option<NodeId>) -> io::Result<()> {
         if self.grantee() == primary {
             return Ok(());
@@ -109,7 +111,7 @@ impl Lease {
         )
     }
 
-    /// What a witness does when it is asked.
+    /// Handles a primary's lease request on a witness.
     pub(crate) fn grant(&self, primary: NodeId) -> io::Result<()> {
         let check = || match self.grantee() == Some(primary) {
             true => Ok(()),
@@ -117,11 +119,12 @@ impl Lease {
         };
         check()?;
         self.write(GRANTED, since_boot())?;
-        // It may have halted in between, and not have seen this grant.
+        // Check again, because the member may have halted for a failover since the first check, without
+        // seeing this grant.
         check()
     }
 
-    /// Whether a primary may still hold one that this member gave.
+    /// Whether a primary may still hold a lease that this member granted.
     pub(crate) fn is_granted(&self) -> bool {
         self.read(GRANTED) > since_boot()
     }

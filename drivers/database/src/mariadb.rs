@@ -75,20 +75,21 @@ use self::{
 use crate::engine::{ADMIN, Engine, LOOK_EVERY, LeftOver, Mode, Seen, Site, write_settings};
 
 pub(crate) const PORT: u16 = 3306;
-/// For replicas and the platform. Its connections are counted apart, so tenants cannot use them up. An engine that release 0.2
-/// started does not listen there.
+/// The port for replicas and the platform. Its connections are counted separately, so tenants cannot use them
+/// up. An engine that release 0.2 started does not listen there.
 pub(crate) const RESERVED_PORT: u16 = 3308;
 const DATA: &str = "/data/my";
 const SOCKET: &str = "/data/run/my.sock";
-/// A replica's word counts under this name, with its node behind it.
+/// Prefix of the account name under which a replica's acknowledgement counts. The replica's node ID follows.
 const CONFIRMS: &str = "scp_confirms_";
-/// Where replicas tell how far they are. In memory: nothing of it matters after a crash.
+/// The table in which replicas report their positions. It is in memory, because none of it matters after a
+/// crash.
 const FOLLOWERS: &str = "mysql.scp_followers";
 const PULSE: &str = "mysql.scp_pulse";
 const WAITS_FOR_REPLICA: &str = "Waiting for semi-sync ACK";
 /// A start that takes longer is polled less often.
 const QUICK_START: Duration = Duration::from_secs(3);
-/// Before a replica that was a primary is known to have what its new primary has not.
+/// If a former primary has not joined its new primary after this time, it is known to have diverged.
 const JOINED_WITHIN: Duration = Duration::from_secs(60);
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
@@ -101,7 +102,7 @@ pub(crate) struct MariaDb {
     copies: Mutex<Option<Copies>>,
     backups: PhysicalBackups,
     waits: Mutex<Waits>,
-    /// When this one connected to its primary last.
+    /// When this member last connected to its primary.
     joined: Mutex<Option<Instant>>,
     stall: Mutex<Option<Stall>>,
     scanned: Mutex<Scanned>,
@@ -112,7 +113,7 @@ pub(crate) struct MariaDb {
     is_shutting_down: AtomicBool,
     /// How many probes have committed.
     probes: Arc<AtomicU64>,
-    /// Up to this transaction the open binlog has nothing but probes.
+    /// The transaction number up to which the open binlog contains only probe writes.
     idle_until: AtomicU64,
     event_listing: Mutex<Option<JoinHandle<()>>>,
     advisor: Mutex<Option<Advisor>>,
@@ -155,7 +156,8 @@ impl MariaDb {
         self.here.ask(&statements).await.map(drop)
     }
 
-    /// The last transaction that is applied here, and who signed it.
+    /// Returns the last transaction applied on this member, and the identity (server id) of the primary that
+    /// wrote it.
     async fn applied(&self) -> io::Result<(Identity, Position)> {
         let line = self.here.one("SELECT @@gtid_binlog_pos AS at").await?;
         Ok(last(column(&line, "at")))
@@ -169,7 +171,8 @@ impl MariaDb {
         self.is_shutting_down.store(false, Ordering::Relaxed);
         // Otherwise each thread keeps the buffers of the largest row that it has seen, up to 32 MiB each.
         let environment = ["env", "MALLOC_MMAP_THRESHOLD_=1048576"];
-        // Tables of other engines are not whole after a power cut. Dumps that name one are read all the same.
+        // Tables of other storage engines are corrupt after a power cut. Dumps that name such an engine can
+        // still be loaded.
         let always = [PROGRAM, "--defaults-file=/data/conf/my.cnf", "--enforce-storage-engine=InnoDB"];
         let words = [&environment[..], &always, further].concat();
         let answered = async {
@@ -191,7 +194,7 @@ impl MariaDb {
         io::Error::other(last.or_else(|| log.lines().last()).unwrap_or("MariaDB ended at once").to_owned())
     }
 
-    /// A copy says beside its data how far it is: its log of transactions begins there.
+    /// Starts a copied member's transaction log at the position that the copy recorded beside its data.
     async fn begin_copy(&self) -> io::Result<()> {
         let Some(info) = copies::info_file(&self.data(), "binlog_info") else { return Ok(()) };
         let text = fs::read_to_string(&info)?;
@@ -212,7 +215,8 @@ impl MariaDb {
         lock(&self.advisor)
     }
 
-    /// Signs what follows as a new primary, unless it is the one that signed last.
+    /// Switches to a new primary identity (server id) for the following transactions, unless this member
+    /// wrote the last one.
     async fn sign(&self, may_have_clients: bool) -> io::Result<()> {
         let kept = self.site.data.join("conf/identity");
         let (signed, _) = self.applied().await?;
@@ -234,7 +238,7 @@ impl MariaDb {
                     ),
                     format!("CREATE TABLE IF NOT EXISTS {PULSE} (id INT PRIMARY KEY, at TIMESTAMP(3)) ENGINE = InnoDB"),
                 ];
-                // With this, whoever follows knows that there is another one.
+                // This write lets followers know that there is a new primary.
                 self.here.replicated().ask(&begin).await?;
                 next
             }
@@ -242,7 +246,7 @@ impl MariaDb {
         self.binlogs.archived.store(0, Ordering::Relaxed);
         self.idle_until.store(0, Ordering::Relaxed);
         if may_have_clients {
-            // Nobody is told that anything is safe before it is known whose word that needs.
+            // Block all commits until it is known which replicas must acknowledge them.
             self.ask(&Asked::AnyOf(BTreeSet::new())).await?;
         }
         self.run(&[&format!("SET GLOBAL server_id = {}, GLOBAL read_only = 0", identity.0)]).await
@@ -302,7 +306,7 @@ impl Engine for MariaDb {
 
     async fn rewind(&self) -> io::Result<()> {
         self.binlogs.skip_numbers_if_due()?;
-        // What was in its log and not applied goes: its clients were told of nothing.
+        // Discard what was in the log and not applied: no client got an acknowledgement for it.
         self.launch(&["--init-rpl-role=SLAVE", "--rpl-semi-sync-slave-enabled=1"]).await?;
         self.leave().await?;
         let until = Instant::now() + JOINED_WITHIN;
@@ -377,12 +381,13 @@ impl Engine for MariaDb {
 
     async fn follow(&self, follows: bool) -> io::Result<()> {
         if follows {
-            // After a restart it applies its relay log at once, not only when there is a primary to join.
+            // After a restart the replica applies its relay log immediately, not only when there is a primary
+            // to join.
             let is_stopped = self.replica().await?.is_some_and(|it| !it.receives && !it.applies);
             if is_stopped || replay::staging(&self.site).exists() {
                 self.leave().await?;
             }
-            // Without an answer there is nobody to follow yet.
+            // If the primary does not respond, there is nothing to follow yet.
             return match self.inquire(None).await {
                 Ok(answer) if self.is_joining(&answer).await? => Ok(()),
                 Ok(answer) => self.join(answer.is_asked).await,
@@ -393,7 +398,8 @@ impl Engine for MariaDb {
             };
         }
         if self.replica().await?.is_some_and(|it| it.receives) {
-            // It would try to tell its primary, and wait for a proxy that waits for a primary.
+            // Wait until the upstream port is closed. Otherwise the stopping replica would try to notify its
+            // primary, and block on a proxy that is itself waiting for a primary.
             self.site.is_closed(CLOSED_WITHIN).await;
             self.run(&["STOP SLAVE IO_THREAD"]).await?;
         }
@@ -401,7 +407,8 @@ impl Engine for MariaDb {
     }
 
     async fn promote(&self) -> io::Result<()> {
-        // One that is new was never reached by anybody, and what the platform does there waits for nobody.
+        // No client has ever reached a new database, and the platform's own statements there wait for no
+        // replica.
         let may_have_clients =
             self.replica().await?.is_some() || self.asked().is_some() || replay::staging(&self.site).exists();
         self.leave().await?;
@@ -411,7 +418,7 @@ impl Engine for MariaDb {
     }
 
     async fn checkpoint(&self) -> io::Result<()> {
-        // Replicas take from its log what they need, whenever they come.
+        // Nothing to do: replicas read what they need from the binlog whenever they connect.
         Ok(())
     }
 
@@ -456,8 +463,9 @@ impl Engine for MariaDb {
         }
     }
 
-    /// A replica may follow for a moment before it confirms anything. It never confirms what it received then, and the clients that
-    /// wrote it may have to be cut off: see [`sessions`].
+    /// Whether a replica is ready to acknowledge commits. A replica may follow for a moment before it starts
+    /// acknowledging. It never acknowledges what it received in that time, so those clients may have to be
+    /// disconnected: see [`sessions`].
     async fn is_ready_for_commits(&self) -> io::Result<bool> {
         let confirmers = self.here.one("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_clients'").await?;
         Ok(self.asked() == Some(Asked::Nobody) || column(&confirmers, "Value") != "0")

@@ -69,10 +69,11 @@ use crate::{
 /// A primary whose crash recovery takes longer reports that it fails, so that a replica takes over. Its recovery continues.
 const RECOVERY_AWAITED_FOR: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_secs(1);
-/// Before what could not be had is tried again: somebody may have installed it.
+/// Delay before retrying users, databases and extensions that could not be applied. The missing part may have
+/// been installed since.
 const SETTLE_EVERY: Duration = Duration::from_secs(10);
 
-/// Whom a member tells of itself.
+/// The recipients of a member's reports.
 pub(crate) struct Tells {
     pub(crate) facts: mpsc::Sender<Fact>,
     pub(crate) said: watch::Sender<MemberFact>,
@@ -86,19 +87,19 @@ fn is_same_role(a: &Role, b: &Role) -> bool {
 struct Member {
     place: MemberHome,
     note: Option<Note>,
-    /// None: not looked after yet.
+    /// `None` until the followers are first tracked.
     followers: Option<Followers>,
-    /// What of users and databases was carried out, why not the rest, and when to try it again.
+    /// Progress with users and databases: what was applied, why the rest was not, and when to retry.
     settled: u64,
     warning: Option<String>,
     settle_at: Instant,
-    /// The role of the last turn.
+    /// The member's role in the last iteration of its loop.
     role: Role,
     outage: Option<Outage>,
     sequence: Sequence,
-    /// The other members were asked for its sequence number.
+    /// Whether the other members have been queried for this member's sequence number.
     has_recalled: bool,
-    /// Its data is older than what it had acknowledged.
+    /// The member's data is older than what it had acknowledged.
     is_stale: bool,
     /// The engine has been seen at the end of its log since it started.
     has_read_log: bool,
@@ -106,7 +107,8 @@ struct Member {
     pace: Pace,
     /// See [`MemberHealth::is_outdated`].
     is_outdated: bool,
-    /// The revision of its root that the order names is on the node, and another one runs.
+    /// Whether the node has the requested revision of the member's root file system, while the engine still
+    /// runs on another revision.
     has_new_root: bool,
     refused_root: Option<scp_model::Digest>,
     libraries: scp_host::replaced::Cache,
@@ -114,27 +116,29 @@ struct Member {
     upgrade_report: Option<UpgradeReport>,
     tuning: Tuning,
     disk: DiskState,
-    /// Since when a primary knows that it is to restart its engine.
+    /// When the primary learned that it has to restart its engine.
     restart_since: Option<Instant>,
-    /// Since when a primary that has begun keeps clients waiting.
+    /// When a newly started primary began to keep clients waiting.
     held_since: Option<Instant>,
     bringing: Option<JoinHandle<()>>,
     /// The checkpoint before a primary requests a switchover.
     flushing: Option<JoinHandle<()>>,
-    /// A program makes its data, or did when the turn was broken off.
+    /// Whether a program is creating the member's data, or was doing so when the loop's iteration was
+    /// interrupted.
     is_making: bool,
-    /// It has reported that it is starting, so no earlier failure stays visible during a long restore.
+    /// The member has reported that it is starting, so no earlier failure stays visible during a long
+    /// restore.
     has_announced_restore: bool,
-    /// A start of the engine may have been broken off before its process was noted.
+    /// A start of the engine may have been interrupted before its process was recorded.
     may_have_strays: bool,
     begun: Instant,
     site: Option<Site>,
     engine: Option<Arc<dyn Engine>>,
-    /// While it takes writes.
+    /// Present while the member accepts writes.
     keeper: Option<Keeper>,
-    /// While it follows a primary.
+    /// Present while the member follows a primary.
     standby: Option<Standby>,
-    /// While it has data. A restore or a copy has none yet.
+    /// Present while the member has data. During a restore or a copy it has none yet.
     watchdog: Option<Watchdog>,
 }
 
@@ -221,7 +225,7 @@ impl Member {
         }
     }
 
-    /// The part of a turn that a steady member with a running engine seldom needs.
+    /// Runs the slower checks, which a steady member with a running engine needs only occasionally.
     async fn inspect(&mut self, order: &EnsureMember) -> io::Result<()> {
         let engine = self.prepare(order).await?;
         self.watch_for_hang(order);
@@ -265,7 +269,7 @@ impl Member {
         }
     }
 
-    /// The kernel's count begins at 0 in each new sandbox.
+    /// Updates the count of OOM kills. The kernel's count restarts at 0 in each new sandbox.
     fn count_oom_kills(&mut self) -> io::Result<()> {
         let count = self.place.sandboxes.oom_kills(&self.place.sandbox()).unwrap_or_default();
         self.keep(|note| {
@@ -319,7 +323,7 @@ impl Member {
         Ok(())
     }
 
-    /// Its disk and its sandbox.
+    /// Prepares the member's disk and sandbox.
     async fn prepare(&mut self, order: &EnsureMember) -> io::Result<Arc<dyn Engine>> {
         let data = self.place.paths.mounted(order.database);
         self.count_oom_kills()?;
@@ -348,11 +352,11 @@ impl Member {
         }
     }
 
-    /// New resources and programs take effect here, while the engine does not run.
+    /// Prepares the sandbox. New resources and programs take effect here, while the engine is stopped.
     async fn prepare_sandbox(&mut self, order: &EnsureMember) -> io::Result<()> {
         let engine_pid = self.place.running().join("engine.pid");
         if self.is_making {
-            // It may still be at it: it ends with the sandbox.
+            // An earlier attempt may still be running; removing the sandbox ends it.
             self.place.sandboxes.remove(&self.place.sandbox()).await?;
             self.is_making = false;
         }
@@ -405,7 +409,7 @@ impl Member {
             programs,
             period,
         };
-        // Backups hold on to the former engine.
+        // The backup tasks hold references to the former engine.
         (self.site, self.keeper, self.standby, self.watchdog) = (Some(site.clone()), None, None, None);
         self.engine = Some(engine_of(order.engine, site));
         Ok(())
@@ -434,30 +438,31 @@ impl Member {
         let polled_at = Instant::now();
         let seen = engine.look().await;
         if seen.is_err() && self.note().restarts < order.restarts {
-            // `scpctl db restart` is the remedy for an engine that accepts connections, but never answers.
+            // Restart the engine here, because `scpctl db restart` must also work on an engine that accepts
+            // connections but never answers.
             self.close_to_clients().await?;
             engine.stop().await?;
         }
         let seen = seen?;
         if seen.is_replica {
-            // From the first moment on it may have what nobody else has.
+            // Record this first: from its promotion on, the member may have data that no other has.
             self.keep(|note| note.was_primary = true)?;
             engine.promote().await?;
             self.followers(engine).begin_anew();
         }
         self.tune(engine, order).await;
         self.settle(engine, order).await;
-        // `Followers` takes the position for the current one.
+        // Poll again if the last poll is outdated, because `Followers` assumes that the position is current.
         if seen.is_replica || polled_at.elapsed() > pace::HURRIED { engine.look().await } else { Ok(seen) }
     }
 
-    /// Users, databases and extensions, as they were asked for.
+    /// Applies the requested users, databases and extensions.
     async fn settle(&mut self, engine: &dyn Engine, order: &EnsureMember) {
         let is_restarted = self.note().restarts >= order.restarts;
         if self.settled == order.generation || self.settle_at > Instant::now() || !is_restarted {
             return;
         }
-        // What cannot be had is no reason to do without the rest.
+        // One part of the spec that cannot be applied is no reason to skip the rest.
         self.warning = engine.settle(order).await.err().map(|error| error.to_string());
         match self.warning {
             None => self.settled = order.generation,
@@ -465,12 +470,12 @@ impl Member {
         }
     }
 
-    /// Since this process looks after it: no other clock counts here.
+    /// Time since this process began to manage the member. This is the only clock that the member uses.
     fn now(&self) -> Timestamp {
         Timestamp(u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// What was set aside goes to where backups are, whatever the member does meanwhile.
+    /// Transfers diverged transactions to the backup holders, whatever the member does meanwhile.
     fn bring_aside(&mut self, order: &EnsureMember) {
         let dir = self.place.aside();
         if self.bringing.as_ref().is_none_or(JoinHandle::is_finished) && aside::is_waiting(&dir) {

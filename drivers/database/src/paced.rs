@@ -12,7 +12,7 @@ use std::{
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// A reader that pays for each piece before it reads the next.
+/// A reader that charges each piece to the background budget before it reads the next.
 pub(crate) struct Paced<R> {
     reader: R,
     payment: Option<BoxFuture<'static, ()>>,

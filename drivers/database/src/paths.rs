@@ -21,14 +21,15 @@ use scp_model::{Epoch, ResourceId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {
-    /// Survives a reboot.
+    /// The directory that survives a reboot.
     pub data: PathBuf,
-    /// Does not. Short: a socket's path has at most 107 bytes.
+    /// Directory that does not survive a reboot. It must be short, because a socket's path has at most 107
+    /// bytes.
     pub run: PathBuf,
 }
 
 impl Paths {
-    /// Where the node has a link to each of the city's roots that it has unpacked.
+    /// Directory with a symlink to each of the city's root file systems that this node has unpacked.
     pub fn roots(&self) -> PathBuf {
         self.run.with_file_name("roots")
     }
@@ -37,7 +38,8 @@ impl Paths {
         scp_sandbox::Sandboxes { run: self.run.join("sandboxes") }
     }
 
-    /// Beside the members, as it is about others' databases.
+    /// The directory of backups. It is outside the members' directories, because it also holds backups of
+    /// other nodes' databases.
     pub fn vault(&self) -> PathBuf {
         vault(&self.data)
     }

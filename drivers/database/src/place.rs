@@ -18,31 +18,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::{backup::Vaults, lease::Lease, paths::Paths};
 
-/// What outlasts the server.
+/// A member's persistent record, which survives a reboot of the server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Note {
     /// The first of its sandbox's user ids.
     pub(crate) first_id: u32,
-    /// Its data is whole.
+    /// The member's data is complete.
     pub(crate) is_made: bool,
-    /// It took writes, and may have some that nobody else has.
+    /// The member accepted writes, and may have some that no other member has.
     pub(crate) was_primary: bool,
     /// `pg_rewind` has started, and its changes are not synced. If it is interrupted, the data is inconsistent.
     pub(crate) is_rewinding: bool,
     pub(crate) timeline: u64,
-    /// How often it was to be restarted when its engine started last.
+    /// The requested restart count when the engine last started.
     pub(crate) restarts: u64,
-    /// The revision at which it told the city last, as a primary, whose word it does without.
+    /// The revision at which this member, as primary, last reported to the city which replicas'
+    /// acknowledgements it no longer requires.
     pub(crate) said_at: u64,
-    /// The major version that its data is of.
+    /// The major version of the member's data.
     pub(crate) version: String,
     /// Out-of-memory kills in all of its sandboxes, and how many of them were in the last one.
     pub(crate) oom_kills: u64,
     pub(crate) oom_kills_in_sandbox: u64,
-    /// The start of the period of backups that its data belongs to.
+    /// The start of the backup period that the member's data belongs to.
     pub(crate) period_since: Timestamp,
-    /// A conversion that has changed its data, and that the state has not committed.
+    /// A version conversion that has changed the member's data, but that the replicated state has not
+    /// committed.
     pub(crate) conversion: Option<Conversion>,
 }
 
@@ -50,7 +52,7 @@ pub(crate) struct Note {
 pub(crate) struct Conversion {
     /// The upgrade's id.
     pub(crate) id: Epoch,
-    /// The backups have all of the data from before it, and end at this time.
+    /// The time at which the backups of the pre-conversion data end. They contain all of that data.
     pub(crate) archived_until: Timestamp,
     pub(crate) is_done: bool,
 }
@@ -60,7 +62,7 @@ impl Note {
         serde_json::from_slice(&fs::read(dir.join("note")).ok()?).ok()
     }
 
-    /// For a new member, with user ids that no member below `data` has.
+    /// Creates the note of a new member, with user ids that no member below `data` has.
     pub(crate) fn create(dir: &Path, data: &Path) -> io::Result<Self> {
         static TURN: Mutex<()> = Mutex::new(());
         let _turn = lock(&TURN);
@@ -73,7 +75,7 @@ impl Note {
     }
 }
 
-/// Where a member is, and whom it tells.
+/// A member's location, and the recipients of its reports.
 #[derive(Clone)]
 pub(crate) struct MemberHome {
     pub(crate) paths: Paths,
@@ -81,7 +83,7 @@ pub(crate) struct MemberHome {
     pub(crate) me: NodeId,
     pub(crate) database: ResourceId,
     pub(crate) epoch: Epoch,
-    /// None: its data is on the system disk.
+    /// `None` if the member's data is on the system disk.
     pub(crate) disk: Option<scp_model::DiskId>,
     pub(crate) vaults: Vaults,
     pub(crate) probe: std::sync::Arc<crate::probe::Probe>,
@@ -98,7 +100,7 @@ impl MemberHome {
         self.data_dir().join("disk.img")
     }
 
-    /// What only this member had waits there for a vault.
+    /// Directory that holds diverged transactions until they are uploaded to a backup server.
     pub(crate) fn aside(&self) -> PathBuf {
         self.dir().join("aside")
     }
@@ -115,8 +117,8 @@ impl MemberHome {
         Lease::of(&self.paths.run, self.database)
     }
 
-    /// After an update of an engine, servers take turns to restart their members, a minute each. They begin in its first
-    /// half, and have finished before the next one begins.
+    /// Whether it is this server's turn to restart members after an engine update. Servers take turns of one
+    /// minute, and start only in the first half, so that they finish before the next turn.
     pub(crate) fn is_turn_to_restart(&self) -> bool {
         let seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let nodes = self.vaults.nodes.borrow();
@@ -124,7 +126,7 @@ impl MemberHome {
         seconds % 60 < 30 && turn.is_some_and(|turn| nodes.up[turn as usize].node == self.me)
     }
 
-    /// Lets clients in, or replicas; or nobody.
+    /// Admits or refuses clients or replicas.
     pub(crate) fn admit(&self, who: &str, is_admitted: bool) -> io::Result<()> {
         let mark = self.running().join(who);
         match is_admitted {
@@ -136,7 +138,7 @@ impl MemberHome {
 
 /// A range of user ids that no other member here has.
 fn free_ids(data: &Path) -> u32 {
-    /// Beyond those that people and their containers get.
+    /// First user ID of members, above those that users and their containers get.
     const FIRST: u32 = 0x4000_0000;
     let folders = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let members = folders(data).flat_map(|database| folders(&database).collect::<Vec<_>>());

@@ -45,15 +45,15 @@ use crate::engine::{
 };
 
 const PORT: u16 = 5432;
-/// Who owns what users make, so that each of them can go.
+/// The role that owns all objects that users create, so that any user can be dropped.
 const OWNERS: &str = "scp_owners";
 const QUICK_START: Duration = Duration::from_secs(5);
-/// Each attempt to connect costs a process and a line in the log.
+/// Poll slowly, because each attempt to connect costs a process and a line in the log.
 const SLOW_START_POLL: Duration = Duration::from_millis(200);
-/// A replica that connects to its primary lacks log for a moment.
+/// Number of polls for which a replica may lack log, as it briefly does while it connects to its primary.
 const LACKING_LOOKS: u32 = 200;
 
-/// Debian's packages have each major version in a place of its own.
+/// Returns the program directory of a major version. Debian's packages have a separate one for each.
 pub(crate) fn programs(version: &str) -> PathBuf {
     Path::new("/usr/lib/postgresql").join(version).join("bin")
 }
@@ -65,7 +65,7 @@ pub(crate) fn extensions_dir(root: &scp_sandbox::Root, version: &str) -> PathBuf
 pub(crate) struct Postgres {
     site: Site,
     client: Mutex<Option<Client>>,
-    /// Which transactions had ended when its log was cut last.
+    /// Snapshot of the transactions that had ended at the last WAL switch.
     saved: Mutex<String>,
     /// Set when the bound on replication slots is stored in the data directory.
     slots_bounded: OnceCell<()>,
@@ -112,7 +112,7 @@ impl Postgres {
 
     async fn connect(&self, database: &str) -> io::Result<Client> {
         let client = self.connect_to(&self.site.data.join(format!("run/.s.PGSQL.{PORT}")), database).await?;
-        // What the platform does for itself waits for nobody.
+        // The platform's own statements do not wait for replicas.
         client.batch_execute("SET synchronous_commit TO local").await.map_err(|error| failed(&error))?;
         Ok(client)
     }
@@ -153,13 +153,14 @@ impl Postgres {
             String::from_utf8_lossy(&crate::engine::read_end(&self.site.log, 1 << 20).unwrap_or_default())
                 .into_owned();
         let is_cause = |line: &&str| ["FATAL:", "PANIC:"].iter().any(|word| line.contains(word));
-        // Each attempt to connect during a start or a stop is logged as fatal, too.
+        // Skip these lines, because every connection attempt during startup or shutdown is also logged as
+        // fatal.
         let causes = log.lines().filter(|line| !line.contains("the database system is"));
         let last = causes.rev().find(is_cause).or_else(|| log.lines().last());
         io::Error::other(last.unwrap_or("PostgreSQL ended at once").to_owned())
     }
 
-    /// The outcome of a program that needs the primary.
+    /// Runs a program that connects to the primary, and returns its output.
     async fn at_upstream(&self, words: &[&str]) -> io::Result<String> {
         let password = self.site.password();
         let environment = [("PGPASSWORD", password.as_str()), ("PGCONNECT_TIMEOUT", "30")];
@@ -180,7 +181,8 @@ impl Postgres {
             "--pwfile=/data/password",
             "--auth=scram-sha-256",
             "--encoding=UTF8",
-            // The same everywhere and for ever: a later library that sorts otherwise would break indexes.
+            // This locale is the same everywhere and never changes. A later library that sorted differently
+            // would corrupt indexes.
             "--locale=C.UTF-8",
             "--data-checksums",
             // The caller syncs the file system once.
@@ -257,7 +259,8 @@ impl Engine for Postgres {
 
     async fn start(&self, mode: Mode) -> io::Result<()> {
         self.configure(mode)?;
-        // Each sandbox has a process 1, as the one had that wrote this file.
+        // Remove stale lock files. They would look valid, because they name process 1, which exists in every
+        // sandbox.
         let _ = fs::remove_file(self.data().join("postmaster.pid"));
         let _ = fs::remove_file(self.site.data.join("run/.s.PGSQL.5432.lock"));
         let postgres = self.program("postgres");
@@ -285,7 +288,7 @@ impl Engine for Postgres {
         if let Ok(mut client) = self.client.try_lock() {
             *client = None;
         }
-        // In order, and at once.
+        // Try a graceful shutdown first, then an immediate one.
         self.site.end(&[Signal::INT, Signal::QUIT]).await
     }
 

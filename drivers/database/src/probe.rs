@@ -21,7 +21,8 @@ use tokio::{
 
 use crate::{engine::Engine, paths::running, proxy};
 
-/// A commit of MariaDB takes about eight syncs in a row, and may have to wait for the commit before it.
+/// Timeout of a probe. A commit of MariaDB takes about eight syncs in a row, and may have to wait for the
+/// commit before it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const REPLICA_POLL: Duration = Duration::from_secs(1);
 const SUCCESS_REUSED_FOR: Duration = Duration::from_secs(2);
@@ -29,7 +30,8 @@ const SUCCESS_REUSED_FOR: Duration = Duration::from_secs(2);
 pub(crate) struct Probe {
     run: PathBuf,
     database: ResourceId,
-    /// No replica that could confirm a commit is connected. A write would only add to the waiting ones.
+    /// Whether no replica that could confirm a commit is connected. A probe would then only add another
+    /// waiting commit.
     pub(crate) lacks_replica: AtomicBool,
     /// When the last write ended, and how. Locked during a write.
     last: Mutex<Option<(Instant, Result<(), String>)>>,

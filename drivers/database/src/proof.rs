@@ -11,19 +11,20 @@ use scp_model::{
 use tokio::time::Instant;
 
 const RAISE_INTERVAL: Duration = Duration::from_secs(1);
-/// Each report is a Raft entry, and stays in the audit log.
+/// Report rarely, because each report is a Raft entry and stays in the audit log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// After this, one answer of another member suffices.
+/// After this time, a response from one other member suffices.
 const ALL_ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// What one `scpd` process knows about a member's sequence number.
 #[derive(Default)]
 pub struct Proof {
-    /// The highest number that is known to have been on the disk.
+    /// The highest sequence number that is known to have been on the disk.
     durable: u64,
-    /// When the number was raised last, and the member's position then.
+    /// When the sequence number was last raised, and the member's log position then.
     raised: Option<(Instant, Position)>,
-    /// The number for the state, and when it is replaced; none: by the next one.
+    /// The sequence number reported to the state, and when it will be replaced. `None` means at the next
+    /// raise.
     reported: (u64, Option<Instant>),
 }
 
@@ -36,8 +37,8 @@ impl Proof {
         self.reported.0
     }
 
-    /// Takes the numbers that the other members have stored; none: that member did not answer. Returns whether the answers
-    /// suffice. If they do not, the caller asks again.
+    /// Processes the numbers that the other members have stored; `None` means that a member did not respond.
+    /// Returns whether the responses suffice. If they do not, the caller queries again.
     pub fn recall(
         &mut self,
         answers: &[(NodeId, Option<u64>)],
@@ -59,23 +60,24 @@ impl Proof {
         Ok(false)
     }
 
-    /// Whether the disk has a lower number than it once had.
+    /// Whether the disk has a lower sequence number than it once had.
     pub fn is_stale(&mut self, on_disk: u64, in_state: u64) -> bool {
         self.record(in_state);
         let is_stale = on_disk < self.durable && !scp_mutant::on("older-member-trusted");
         if is_stale {
-            // So it stays stale after a restart, whichever members answer then.
+            // This keeps the member stale after a restart, whichever members respond then.
             self.reported.0 = self.durable;
         }
         is_stale
     }
 
-    /// The data was replaced: the next number is raised and reported without delay.
+    /// Call after the data was replaced. The next sequence number is then raised and reported without delay.
     pub fn reset(&mut self) {
         (self.raised, self.reported.1) = (None, None);
     }
 
-    /// Whether the number is to be raised now, because the member's log has grown. The caller must then raise it.
+    /// Whether to raise the sequence number now, because the member's log has grown. If so, the caller must
+    /// raise it.
     pub fn begin_raise(&mut self, position: Position) -> bool {
         let has_grown = |before| before != position && !scp_mutant::on("sequence-raised-once");
         let is_due =
@@ -86,12 +88,12 @@ impl Proof {
         is_due
     }
 
-    /// Records that this number has been on the disk.
+    /// Records that this sequence number has been on the disk.
     pub fn record(&mut self, number: u64) {
         self.durable = self.durable.max(number);
     }
 
-    /// Called after each raise. Replaces the number for the state when that is due.
+    /// Updates the sequence number that is reported to the state, if that is due. Called after each raise.
     pub fn update_report(&mut self) {
         if self.reported.1.is_none_or(|due| due <= Instant::now()) {
             self.reported = (self.durable, Some(Instant::now() + REPORT_INTERVAL));
@@ -99,7 +101,8 @@ impl Proof {
     }
 }
 
-/// The number follows the clock, so that it also exceeds what is stored by members that did not answer.
+/// Returns the next sequence number. It is based on the clock, so that it also exceeds the numbers stored by
+/// members that did not respond.
 pub fn next_number(on_disk: u64, durable: u64, now_ms: u64) -> u64 {
     now_ms.max(on_disk.max(durable).saturating_add(1))
 }

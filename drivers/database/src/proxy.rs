@@ -47,13 +47,14 @@ use crate::{
     session,
 };
 
-/// While a listener lacks its sandbox or router, and after a failed renewal of a lease.
+/// Poll interval while a listener lacks its sandbox or router, and after a failed renewal of a lease.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Otherwise listeners are checked when `scpd` sends endpoints or has created a sandbox, and this often without `scpd`.
+/// Interval at which listeners are checked without `scpd`. They are also checked whenever `scpd` sends
+/// endpoints or has created a sandbox.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 200;
 
-/// What the process is started with.
+/// The startup configuration of the proxy process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Config {
     pub run: PathBuf,
@@ -62,11 +63,11 @@ pub struct Config {
     pub gate_port: u16,
 }
 
-/// Where somebody listens.
+/// The network namespace of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Side {
     Router(NetNumber),
-    /// That of the member here.
+    /// The sandbox of the local member.
     Sandbox(i32),
 }
 
@@ -107,7 +108,7 @@ pub async fn run(config: Config) -> io::Result<()> {
 }
 
 impl Proxy {
-    /// Orders, or a connection to a database.
+    /// Serves a local connection, which carries either a control request or a database session.
     async fn local(&self, stream: UnixStream) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let mut line = String::new();
@@ -117,7 +118,7 @@ impl Proxy {
             return stream.write_all(b"ok\n").await;
         }
         if let Some(binding) = line.strip_prefix("bound ") {
-            // The parser's message could quote the password.
+            // Discard the parser's error message, because it could quote the password.
             let binding: Binding =
                 serde_json::from_str(binding).map_err(|_| io::Error::other("the binding is malformed"))?;
             let route = self.route(binding.database, ConnectionKind::Write);
@@ -133,7 +134,8 @@ impl Proxy {
                 self.known.send_modify(|_| ());
                 Ok(())
             }
-            // The platform's own user has no session: the engine checks its password.
+            // Pass the connection through unparsed, because the engine itself checks the password of the
+            // platform's user.
             ["probe", id] => {
                 let id = id.parse().map_err(|_| io::Error::other("this is no database"))?;
                 pass(&self.route(id, ConnectionKind::Write), Box::new(stream)).await
@@ -172,7 +174,7 @@ impl Proxy {
         }
     }
 
-    /// Doors where there should be some, and none elsewhere.
+    /// Keeps the required listeners open, and closes all others.
     async fn keep_doors(self: Arc<Self>) {
         let mut open: BTreeMap<Door, JoinHandle<()>> = BTreeMap::new();
         let mut known = self.known.subscribe();
@@ -275,7 +277,7 @@ fn listen(door: Door) -> io::Result<TcpListener> {
     reach::listen(&namespace, door.address)
 }
 
-/// Tells the proxy of this node what there is.
+/// Sends the current endpoints to this node's proxy.
 pub(crate) async fn send_endpoints(run: &std::path::Path, endpoints: &Endpoints) -> io::Result<()> {
     let mut stream = UnixStream::connect(proxy_socket(run)).await?;
     stream.write_all(format!("endpoints {}\n", serde_json::to_string(endpoints)?).as_bytes()).await?;
@@ -283,14 +285,14 @@ pub(crate) async fn send_endpoints(run: &std::path::Path, endpoints: &Endpoints)
     stream.read_exact(&mut answer).await.map(drop)
 }
 
-/// Has the proxy listen in a new sandbox now. Otherwise it does so within a second.
+/// Makes the proxy listen in a new sandbox now. Otherwise it does so within a second.
 pub(crate) async fn refresh(run: &std::path::Path) {
     if let Ok(mut stream) = UnixStream::connect(proxy_socket(run)).await {
         let _ = stream.write_all(b"refresh\n").await;
     }
 }
 
-/// A connection to a database, as a client of this node has it.
+/// Opens a client connection to a database through this node's proxy.
 pub(crate) async fn open(
     run: &std::path::Path,
     id: ResourceId,

@@ -30,16 +30,16 @@ use crate::{
 
 pub(crate) use gateway::Stream;
 
-/// What somebody wants of a database.
+/// The kind of connection that a client wants to a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionKind {
-    /// The primary.
+    /// A connection to the primary.
     Write,
-    /// Any member.
+    /// A connection to any member.
     Read,
-    /// The primary, to follow it.
+    /// A connection to the primary, for replication.
     Follow,
-    /// All that it has, as it is on its disk.
+    /// A physical copy of all of the member's data.
     Copy,
 }
 
@@ -64,12 +64,12 @@ impl FromStr for ConnectionKind {
     }
 }
 
-/// Members on this node, for whoever comes through its gate.
+/// The members on this node, for connections that come through its gateway.
 pub struct Members {
     pub run: PathBuf,
-    /// Where its members are stored.
+    /// The directory in which this node's members are stored.
     pub data: PathBuf,
-    /// What this node keeps of others.
+    /// The directory in which this node stores the backups of other members.
     pub vault: PathBuf,
 }
 
@@ -102,7 +102,7 @@ impl gateway::Others for Members {
     }
 }
 
-/// The member on this node, if it is what is wanted.
+/// Connects to the member on this node, if it has the wanted role.
 async fn here(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<Box<dyn Stream>> {
     let dir = running(run, id);
     let engine = engine(&dir, wanted);
@@ -122,12 +122,13 @@ async fn here(run: &Path, id: ResourceId, wanted: ConnectionKind) -> io::Result<
     })
 }
 
-/// Keeps a client from being told of a commit whose wait for a replica was cut short. Each guard knows its own engine's members.
+/// Keeps a client from getting an acknowledgement for a commit whose wait for a replica was cut short. Each
+/// engine's guard ignores members of the other engine.
 async fn guard(dir: &Path, local_port: u16, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
     mariadb::ack_guard::guard(dir, postgres::ack_guard::guard(dir, local_port, engine)?).await
 }
 
-/// Part of a seeded bug: what the engine sends is passed on late.
+/// Used by a seeded bug: forwards the engine's output late.
 fn in_batches(engine: TcpStream) -> impl Stream {
     let (mut from, to) = engine.into_split();
     let (late, mut held) = tokio::io::duplex(1 << 20);
@@ -165,9 +166,9 @@ async fn engine(dir: &Path, wanted: ConnectionKind) -> io::Result<TcpStream> {
     connect(first, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
 }
 
-/// A connection as a process has it.
+/// Connects to an address from the network namespace of a process.
 pub(crate) async fn connect(process: Pid, address: SocketAddr) -> io::Result<TcpStream> {
-    // A socket stays in the namespace where it was made.
+    // Create the socket inside the process's network namespace. It stays in that namespace afterwards.
     let made = tokio::task::spawn_blocking(move || Namespace::of_process(process)?.run(TcpSocket::new_v4)?);
     let stream = made.await.map_err(io::Error::other)??.connect(address).await?;
     stream.set_nodelay(true)?;
@@ -180,7 +181,7 @@ pub(crate) fn listen(namespace: &Namespace, address: SocketAddr) -> io::Result<T
     Ok(listener)
 }
 
-/// Who asks, and where the gates of others are.
+/// The caller's identity, and the addresses of other nodes' gateways.
 #[derive(Debug, Clone)]
 pub struct Way {
     pub run: PathBuf,
@@ -202,7 +203,7 @@ impl Way {
         self.ask(place, &format!("member {id} {}", wanted.word())).await
     }
 
-    /// What the gate of another node opens when it is told that.
+    /// Opens the stream that another node's gateway provides for `wanted`.
     pub(crate) async fn ask(&self, place: NodeAddress, wanted: &str) -> io::Result<Box<dyn Stream>> {
         let gate = SocketAddr::new(place.address, self.gate_port);
         let mut stream = gateway::reach(&self.identity, place.node, gate).await?;

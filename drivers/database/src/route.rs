@@ -31,21 +31,25 @@ use crate::{
     tls::Certificate,
 };
 
-/// A failover takes less, and a client that waits for longer gives up by itself.
+/// How long a client waits for a member. A failover takes less, and clients time out by themselves after
+/// longer waits.
 const WAITS_FOR: Duration = Duration::from_secs(10);
-/// A planned switchover must fail no client, and the scheduler gives a busy primary 20 s for it. A login may take 30 s in all.
+/// How long a client waits during a planned switchover, which must fail no client. The scheduler gives a busy
+/// primary 20 s for it, and a login may take 30 s in all.
 const SWITCHOVER_WAIT: Duration = Duration::from_secs(25);
 const TRY_EVERY: Duration = Duration::from_millis(20);
-/// For the first attempt. Each one that times out gives the next ones a second more.
+/// Timeout of the first attempt. Each attempt that times out gives the next ones a second more.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// Clients of one database that have not logged in yet: as many as the largest one serves. More would take from other databases.
+/// Maximum number of clients of one database that have not logged in yet, equal to what the largest database
+/// serves. More would starve other databases.
 const WAITING_MAX: usize = 1_000;
-/// What the sessions of one database may keep here in order to move. All tenants share the proxy's memory.
+/// Memory that one database's sessions may use in the proxy for the state needed to move them to another
+/// member. It is limited because all tenants share the proxy's memory.
 const KEPT_BYTES_MAX: usize = 64 << 20;
-/// Refused logins of a database get a line in the log so often.
+/// Minimum interval between log lines about a database's rejected logins.
 const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 
-/// What the connections through one proxy share.
+/// State shared by the connections through one proxy.
 #[derive(Clone, Default)]
 pub(crate) struct Clients(Arc<Mutex<Shared>>);
 
@@ -85,7 +89,7 @@ impl Alias {
         self.is_cancelled.swap(false, Ordering::Relaxed)
     }
 
-    /// The engine's id for another alias of the same database.
+    /// Returns the engine's session id for another alias of the same database.
     pub(crate) fn resolve(&self, id: u64) -> u64 {
         self.clients.resolve(self.key.0, id)
     }
@@ -106,7 +110,8 @@ pub(crate) struct Route {
     pub(crate) way: Way,
     pub(crate) known: watch::Receiver<Arc<Endpoints>>,
     pub(crate) clients: Clients,
-    /// Whatever login the client offers, the session uses this one. Only root on this node can ask for that.
+    /// The login that the session uses, whatever login the client offers. Only root on this node can request
+    /// that.
     pub(crate) any_login_as: Option<Binding>,
 }
 
@@ -119,7 +124,7 @@ impl Route {
         self.read(|endpoint| endpoint.engine).ok_or_else(|| io::Error::other("the database is gone"))
     }
 
-    /// What a user's password is checked against, the present one first.
+    /// A user's password verifiers, the current one first.
     pub(crate) fn verifiers(&self, user: &str) -> Vec<String> {
         let stored = self.read(|endpoint| endpoint.users.get(&Name::new(user).ok()?).cloned()).flatten();
         verifiers(&stored.unwrap_or_default()).map(str::to_owned).collect()
@@ -129,7 +134,7 @@ impl Route {
         Certificate::load(&self.way.run, self.database)
     }
 
-    /// A place among those who have not logged in.
+    /// Takes a slot for a client that has not logged in yet.
     pub(crate) fn admit(&self) -> io::Result<OwnedSemaphorePermit> {
         let mut shared = self.clients.lock();
         let places =
@@ -137,7 +142,7 @@ impl Route {
         places.clone().try_acquire_owned().map_err(|_| io::Error::other("too many clients are logging in"))
     }
 
-    /// A permit for each byte that sessions may keep.
+    /// Semaphore with one permit for each byte of state that sessions may keep in the proxy.
     pub(crate) fn memory(&self) -> Arc<Semaphore> {
         self.clients
             .lock()
@@ -178,17 +183,17 @@ impl Route {
         );
     }
 
-    /// Whether new clients are led to that member.
+    /// Whether new clients are routed to this member.
     pub(crate) fn is_current(&self, leads: Leads) -> bool {
         self.read(|endpoint| leads.is_current(endpoint)).unwrap_or(false)
     }
 
-    /// Waits until that member takes no new clients.
+    /// Waits until this member accepts no new clients.
     pub(crate) async fn handover(&self, leads: Leads) {
         self.wait_while(|endpoint| leads.is_current(endpoint)).await;
     }
 
-    /// Breaks the work off when that member may serve nobody any more.
+    /// Aborts the work when that member may no longer serve clients.
     pub(crate) async fn while_leading<T>(
         &self,
         leads: Leads,
@@ -212,14 +217,15 @@ impl Route {
         let is_switchover = self.read(|it| it.handing_over.is_some()).unwrap_or(false);
         tokio::select! {
             found = timeout(if is_switchover { SWITCHOVER_WAIT } else { WAITS_FOR }, self.find()) => found.map_err(|_| io::Error::other("there is no primary")),
-            // MariaDB 11 cannot stop a replica that waits for its primary's greeting, so its promotion would wait as long.
+            // Stop waiting when the member no longer follows: MariaDB 11 cannot stop a replica that waits for
+            // its primary's greeting, so its promotion would be delayed as long.
             () = self.wait_while(|it| it.follows.is_some()), if matches!(self.wanted, ConnectionKind::Follow) => {
                 Err(io::Error::other("the member is no longer a replica"))
             }
         }
     }
 
-    /// Until there is a member.
+    /// Waits until a member is available.
     pub(crate) async fn find(&self) -> (Leads, Box<dyn Stream>) {
         let (database, wanted, mut within) = (self.database, self.wanted, CONNECT_WITHIN);
         loop {
@@ -239,7 +245,7 @@ impl Route {
     }
 }
 
-/// Why a connection leads where it does.
+/// The member that a connection is routed to, and in which role.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Leads {
     ToPrimary(NodeAddress, Epoch),
@@ -255,7 +261,7 @@ impl Leads {
             ConnectionKind::Follow | ConnectionKind::Copy => {
                 endpoint.follows.map(Self::Upstream).into_iter().collect()
             }
-            // Readers are for replicas; without one the primary has to do.
+            // Read-only clients go to replicas, or to the primary if there is none.
             ConnectionKind::Read => {
                 endpoint.replicas.iter().copied().map(Self::ToReplica).chain(primary).collect()
             }
@@ -267,7 +273,7 @@ impl Leads {
         place
     }
 
-    /// Whether new clients are led there.
+    /// Whether new clients are routed to this destination.
     fn is_current(self, endpoint: &Endpoint) -> bool {
         match self {
             Self::ToPrimary(place, term) => endpoint.primary == Some(place) && endpoint.term == term,

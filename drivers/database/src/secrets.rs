@@ -11,18 +11,18 @@ use scp_model::{
 /// The keys of a database's backups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct BackupKeys {
-    /// Seals new files.
+    /// The key that seals new files.
     pub(crate) current: Digest,
-    /// Opens those from the other side of a conversion.
+    /// A second key, for backups that were made before or after the conversion to encryption.
     pub(crate) other: Option<Digest>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct Secrets {
-    /// The platform's own password follows from it.
+    /// Secret from which the platform's own password is derived.
     pub(crate) password: Digest,
     pub(crate) backups: BackupKeys,
-    /// None: the database is not encrypted.
+    /// `None` if the database is not encrypted.
     pub(crate) disk: Option<VolumeKey>,
 }
 
@@ -32,7 +32,7 @@ impl Secrets {
         Self::derive(keys, name, order.encryption, order.secret)
     }
 
-    /// Of the database that this one is restored from, which is in the same project.
+    /// The secrets of the database that this one is restored from, which is in the same project.
     pub(crate) fn of_source(keys: &Keyring, order: &EnsureMember, from: &Restore) -> Result<Self, Locked> {
         Self::derive(
             keys,
@@ -57,7 +57,8 @@ impl Secrets {
         };
         let derived = |which| keys.database_secret(name, which, secret);
         let (password, current, other) = match encryption {
-            // Another member may already know of a conversion.
+            // Also accept the derived key, because another member may already have converted the database to
+            // encryption.
             Encryption::Off => (secret, secret, derived(DatabaseSecret::Backups).ok()),
             Encryption::FromCreation => {
                 (derived(DatabaseSecret::Password)?, derived(DatabaseSecret::Backups)?, None)

@@ -14,10 +14,10 @@ use crate::{
     mariadb, storage,
 };
 
-/// First word of the command line that makes the program stop the engines.
+/// First argument that makes the executable stop the engines.
 pub(crate) const COMMAND: &str = "database-stop";
 
-/// No member may be running: it would start its engine again.
+/// Stops all engines. No member may be running, because it would start its engine again.
 pub(crate) async fn stop_engines(run: &Path) -> io::Result<()> {
     let members: Vec<_> = fs::read_dir(run).into_iter().flatten().flatten().map(|it| it.path()).collect();
     join_all(members.iter().map(|dir| stop_engine(dir)).collect::<Vec<_>>()).await.into_iter().collect()
@@ -30,10 +30,12 @@ async fn stop_engine(dir: &Path) -> io::Result<()> {
     }
     let Some(pid) = process::find(&vitals.pid) else { return Ok(()) };
     let is_mariadb = fs::read_to_string(dir.join("door"))?.starts_with(&format!("{} ", mariadb::PORT));
-    // Both close a session whose commit waits for a replica, without an answer. After SIGTERM PostgreSQL would wait for clients.
+    // Either signal closes a session whose commit waits for a replica, without responding. PostgreSQL gets
+    // SIGINT, because after SIGTERM it would wait for its clients.
     let _ = kill_process(pid, if is_mariadb { Signal::TERM } else { Signal::INT });
     let mut ended = None;
-    // PostgreSQL waits ten seconds for a replica whose server is already off.
+    // Wait several times, because PostgreSQL looks stalled while it waits ten seconds for a replica whose
+    // server is already off.
     for _ in 0..3 {
         ended = vitals.while_working(SHUTDOWN_TIMEOUT, engine::gone(&vitals.pid)).await;
     }

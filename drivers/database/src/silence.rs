@@ -7,7 +7,7 @@ use tokio::time::timeout;
 /// A proxy that answers no request for this long is hung, and is replaced.
 const SILENT_S_MAX: u32 = 8;
 
-/// For how many seconds one proxy process has not answered.
+/// Number of seconds for which a proxy process has not responded.
 #[derive(Default)]
 pub struct ProxySilence(u32);
 
@@ -19,7 +19,7 @@ impl ProxySilence {
     /// Waits for the answer to a request, until the proxy counts as hung.
     pub async fn await_answer(&mut self, request: impl Future<Output = io::Result<()>>) -> io::Result<()> {
         let mut request = std::pin::pin!(request);
-        // Second by second: time in which the whole server stood still counts once.
+        // Count second by second, so that a pause of the whole server counts as only one second.
         while !self.is_hung() {
             self.0 += 1;
             if let Ok(answer) = timeout(Duration::from_secs(1), &mut request).await {

@@ -25,10 +25,10 @@ const MOUNT_OPTIONS: &str = "nosuid,nodev,noatime,nosymfollow";
 /// The flag by which `statvfs` shows `nosymfollow`.
 const ST_NOSYMFOLLOW: u64 = 0x2000;
 
-/// In ext4's superblock, and what `statfs` reports for it.
+/// The magic number in ext4's superblock, which `statfs` also reports.
 const EXT4_MAGIC: u16 = 0xef53;
 
-/// A member's disk as it is to be.
+/// The desired configuration of a member's disk.
 #[derive(Clone, Copy)]
 pub(crate) struct Disk<'a> {
     pub(crate) image: &'a Path,
@@ -42,7 +42,7 @@ pub(crate) struct Disk<'a> {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Mounted {
     pub(crate) is_encrypted: bool,
-    /// It gets its new size when it is mounted again.
+    /// Whether the disk must be remounted to get its new size.
     pub(crate) needs_remount: bool,
 }
 
@@ -74,7 +74,7 @@ struct Superblock {
 }
 
 impl Superblock {
-    /// None: the image has neither XFS nor ext4.
+    /// Returns `None` if the image has neither XFS nor ext4.
     fn read(image: &Path) -> io::Result<Option<Self>> {
         let mut start = [0; 2048];
         fs::File::open(image)?.read_exact_at(&mut start, 0)?;
@@ -113,7 +113,8 @@ pub(crate) fn is_lost(image: &Path, at: &Path) -> io::Result<bool> {
     }
 }
 
-/// Makes way for a new image. The damaged one may be all that is left, so it stays until [`discard_damaged`].
+/// Moves a damaged image aside to make way for a new one. It may be the only remaining copy of the data, so
+/// it is kept until [`discard_damaged`].
 pub(crate) fn keep_damaged(image: &Path) -> io::Result<()> {
     if image.exists() { fs::rename(image, image.with_extension("damaged")) } else { Ok(()) }
 }
@@ -123,7 +124,7 @@ pub(crate) fn discard_damaged(image: &Path) -> io::Result<()> {
     if damaged.exists() { fs::remove_file(damaged) } else { Ok(()) }
 }
 
-/// Has it there, of that size, mounted and owned by that user.
+/// Ensures that the disk exists, has the given size and owner, and is mounted.
 pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
     let Disk { image, size_mib, at, owner, key } = *disk;
     let (size, dir) = (size_mib << 20, image.parent().unwrap_or(image));
@@ -141,7 +142,7 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         sync_dir(dir)?;
     }
     if fs::metadata(image)?.mode() & 0o077 != 0 {
-        // Also one that release 0.2 created.
+        // This also covers an image that release 0.2 created.
         fs::set_permissions(image, fs::Permissions::from_mode(0o600))?;
     }
     if is_encrypted(image, at)? {
@@ -154,12 +155,12 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         scp_host::file::make_private_dir(at)?;
     }
     if rustix::fs::statvfs(at)?.f_flag.bits() & ST_NOSYMFOLLOW == 0 {
-        // Release 0.2 mounted it.
+        // The disk was mounted by release 0.2.
         tool("mount", &["-o", &format!("remount,bind,{MOUNT_OPTIONS}"), text(at)?]).await?;
     }
     let growing = image.with_extension("growing");
     if growing.exists() || fs::metadata(image)?.len() < size {
-        // A growth that is broken off is begun again.
+        // Write a marker first, so that an interrupted resize is retried.
         scp_host::file::replace(&growing, b"")?;
         extend(image, size)?;
         let device = tool("findmnt", &["-n", "-o", "SOURCE", "--mountpoint", text(at)?]).await?;
@@ -170,14 +171,14 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
     Ok(Mounted::default())
 }
 
-/// Synced, because an image that is shorter than its file system counts as lost.
+/// Extends an image and syncs it, because an image that is shorter than its file system counts as lost.
 fn extend(image: &Path, size_bytes: u64) -> io::Result<()> {
     let file = fs::File::options().write(true).open(image)?;
     file.set_len(size_bytes)?;
     file.sync_all()
 }
 
-/// Whether it is there or not, it is not mounted afterwards.
+/// Unmounts the disk if it is mounted.
 pub(crate) async fn release(at: &Path) -> io::Result<()> {
     unmount(&encrypted::copy_of(at)).await?;
     unmount(&encrypted::root_of(at)).await?;

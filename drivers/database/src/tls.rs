@@ -26,7 +26,7 @@ pub(crate) fn file(run: &Path, id: ResourceId) -> PathBuf {
     dir(run).join(format!("{id}.pem"))
 }
 
-/// Key, certificate and authority, in PEM.
+/// Stores the key, the certificate and the CA's certificate, in PEM.
 pub(crate) fn store(run: &Path, id: ResourceId, pem: &str) -> io::Result<()> {
     scp_host::file::make_dir(run)?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir(run))?;
@@ -36,7 +36,7 @@ pub(crate) fn store(run: &Path, id: ResourceId, pem: &str) -> io::Result<()> {
 #[derive(Clone)]
 pub(crate) struct Certificate {
     pub(crate) acceptor: TlsAcceptor,
-    /// What clients of PostgreSQL bind their login to.
+    /// The digest that PostgreSQL clients use for channel binding.
     pub(crate) digest: [u8; 32],
 }
 

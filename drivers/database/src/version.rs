@@ -37,7 +37,7 @@ fn program(engine: Engine) -> Option<PathBuf> {
     recipes.into_iter().rev().map(of_version).find(|path| path.exists())
 }
 
-/// The version that is installed, if any is. The program is run once for each file that is installed.
+/// Returns the installed version, if any. The result is cached for each installed program file.
 pub(crate) fn installed(engine: Engine) -> Option<String> {
     static KNOWN: Mutex<BTreeMap<(Engine, u64, i64), String>> = Mutex::new(BTreeMap::new());
     let known = || lock(&KNOWN);
@@ -52,17 +52,17 @@ fn printed(program: &Path) -> Option<String> {
     let said = blocking::run(Command::new(program).arg("--version")).ok()?;
     let is_version =
         |word: &&str| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('.');
-    // What follows a dash is the distribution's.
+    // The part after a dash is the distribution's suffix.
     said.split_whitespace().find(is_version)?.split('-').next().map(str::to_owned)
 }
 
-/// Where a version is on this node.
+/// The locations of an engine version on this node.
 pub(crate) struct Sources {
-    /// The city's root, if it is unpacked here.
+    /// The city's root file system for this version, if it is unpacked on this node.
     city: Option<Root>,
-    /// A newer revision that lacks the engine.
+    /// A newer revision of that root file system, refused because it lacks the engine.
     refused: Option<Root>,
-    /// The node's own packages are that version.
+    /// Whether the node's own packages have this version.
     has_packages: bool,
 }
 
@@ -87,7 +87,8 @@ impl Sources {
         self.refused.as_ref().or(self.city.as_ref())
     }
 
-    /// None: the node has to wait for the city's root. `is_late`: it has waited, and its own packages may stand in.
+    /// Chooses the programs to run, or returns `None` if the node must wait for the city's root file system.
+    /// `is_late` means that it has waited long enough, and may use its own packages instead.
     pub(crate) fn choose(self, order: &EnsureMember, version: &str, is_late: bool) -> Option<Programs> {
         let is_awaited = order.built_versions.contains(version) && !is_late && self.refused.is_none();
         let own = (self.has_packages).then(Root::of_node);
@@ -100,7 +101,8 @@ impl Sources {
     }
 }
 
-/// An administrator may have installed an extension on the servers that the city's root does not have.
+/// Whether the city's root lacks a needed extension, which an administrator may have installed on the
+/// servers.
 fn lacks_extension(root: &Root, own: &Root, order: &EnsureMember, version: &str) -> bool {
     let has =
         |root: &Root, name| postgres::extensions_dir(root, version).join(format!("{name}.control")).exists();

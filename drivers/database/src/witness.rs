@@ -31,7 +31,8 @@ pub(crate) struct Witnesses {
 }
 
 impl Witnesses {
-    /// Sends this member's number to all. Returns the highest number that each has for it; none if it does not answer.
+    /// Sends this member's sequence number to all witnesses. Returns the highest number that each has stored
+    /// for it, or `None` for a witness that does not respond.
     pub(crate) async fn exchange(&self, number: u64) -> Vec<(NodeId, Option<u64>)> {
         let exchanges = self.places.iter().map(|place| async move {
             let answer =
@@ -56,12 +57,14 @@ impl Witnesses {
     }
 }
 
-/// The witness's side. `database` is its directory for the database; without one, nothing is stored.
+/// Records a member's sequence number on the witness. `database` is the witness's directory for the database;
+/// if it does not exist, nothing is stored.
 pub(crate) async fn record(database: PathBuf, member: NodeId, number: u64) -> io::Result<u64> {
     tokio::task::spawn_blocking(move || store(&database, member, number)).await?
 }
 
-/// While a file is being written, later requests only raise the number that is written next. So none queue behind a slow disk.
+/// Stores a member's sequence number. While a write is in progress, later requests only raise the number to
+/// write next, so that they do not queue behind a slow disk.
 fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
     static WRITING: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
     let lock = || scp_host::lock(&WRITING);

@@ -20,16 +20,17 @@ use rustix::{
     time::{ClockId, clock_gettime},
 };
 
-/// An idle server has this much of its budget in reserve, so small jobs do not wait.
+/// How much unused budget an idle server saves up, so that small jobs do not wait.
 const RESERVE: Duration = Duration::from_secs(1);
-/// Resyncs that have data in flight at one time. More would only lengthen the queue of a slow link.
+/// Maximum number of resyncs with data in flight at one time. More would only lengthen the queue of a slow
+/// link.
 const SLOTS: u32 = 2;
 const RATE_OFFSET: u64 = 0;
 const PAID_AT_OFFSET: u64 = 8;
 
 static JOINED: OnceLock<Budget> = OnceLock::new();
 
-/// The budget of one server.
+/// One server's bandwidth budget for background work.
 pub struct Budget {
     path: PathBuf,
     file: File,
@@ -42,7 +43,7 @@ impl Budget {
         Ok(Self { file: open(&path)?, path })
     }
 
-    /// Also forgives the debt from the earlier rate, or from an earlier boot.
+    /// Sets the rate, and clears any debt from the earlier rate or from an earlier boot.
     pub fn set_rate(&self, bytes_per_s: u64) -> io::Result<()> {
         self.file.write_all_at(&[bytes_per_s.to_le_bytes(), [0; 8]].concat(), RATE_OFFSET)
     }
@@ -60,7 +61,7 @@ impl Budget {
         let Some(rate) = self.rate().filter(|_| bytes > 0) else { return Duration::ZERO };
         let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let paid_at = Duration::from_micros(self.read(PAID_AT_OFFSET)).max(now) + cost;
-        // After a failure the piece is free.
+        // If the write fails, these bytes are simply not charged.
         let _ = self.file.write_all_at(&(paid_at.as_micros() as u64).to_le_bytes(), PAID_AT_OFFSET);
         paid_at.saturating_sub(now + RESERVE)
     }
@@ -89,18 +90,18 @@ pub fn set_rate(bytes_per_s: u64) -> io::Result<()> {
     JOINED.get().map_or(Ok(()), |budget| budget.set_rate(bytes_per_s))
 }
 
-/// The whole rate, for programs that limit themselves.
+/// The server's total background rate, for programs that limit themselves.
 pub fn bytes_per_s() -> Option<u64> {
     JOINED.get()?.rate()
 }
 
-/// Charges a piece of work. Returns how long the caller must pause before its next piece.
+/// Charges `bytes` to the background budget. Returns how long the caller must pause before it continues.
 pub fn charge(bytes: u64) -> Duration {
     let now = || Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
     JOINED.get().map_or(Duration::ZERO, |budget| budget.charge(bytes, now()))
 }
 
-/// Charges a piece of work, and pauses.
+/// Charges `bytes` to the background budget, and pauses as long as required.
 pub async fn spend(bytes: u64) {
     let pause = charge(bytes);
     if !pause.is_zero() {
@@ -119,7 +120,7 @@ pub struct Slot {
     _lock: Option<File>,
 }
 
-/// None: other resyncs hold all slots.
+/// Returns `None` if other resyncs hold all slots.
 pub fn try_slot() -> Option<Slot> {
     JOINED.get().map_or(Some(Slot { _lock: None }), Budget::try_slot)
 }

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Other users, such as QEMU's, can pass through a directory and cannot list it.
+/// Mode that lets other users, such as QEMU's, traverse a directory but not list it.
 const DIR_MODE: u32 = 0o711;
 
 /// Who can read a file. Only its owner can write it.
@@ -30,8 +30,8 @@ impl Readers {
     }
 }
 
-/// Runs work that waits for a disk. A worker of `scpd`'s runtime first hands its other tasks to a new thread: on two cores, two
-/// syncs on a hung disk would otherwise silence the node.
+/// Runs work that blocks on a disk. A worker thread of `scpd`'s runtime first hands its other tasks to a new
+/// thread; otherwise, on two cores, two syncs on a hung disk would make the node unresponsive.
 fn wait_for_disk<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -39,7 +39,7 @@ fn wait_for_disk<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Turns the error for a missing file into None.
+/// Turns the error for a missing file into `None`.
 pub fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -47,12 +47,12 @@ pub fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// For removals: a file that does not exist is no error.
+/// Treats a missing file as success, for removals.
 pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     found(result).map(drop)
 }
 
-/// The names in a directory; none if it does not exist.
+/// The names in a directory, or an empty list if it does not exist.
 pub fn names(dir: &Path) -> io::Result<Vec<String>> {
     let entries = found(fs::read_dir(dir))?.into_iter().flatten();
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
@@ -119,7 +119,8 @@ pub fn replace_with(
 ) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let replace = || {
-        // A crash may have left one behind. It is never opened: in a tenant's directory it could be a symbolic link.
+        // Remove any temporary file that a crash left. Never open it, because in a tenant's directory it
+        // could be a symlink.
         ignore_missing(fs::remove_file(&temporary))?;
         let mut file = File::options().write(true).create_new(true).mode(readers.mode()).open(&temporary)?;
         // The umask may have removed permissions.

@@ -26,13 +26,13 @@ use tokio::{
 
 use crate::{keepalive::Socket, lock, patience::timeout};
 
-/// The time for each step before data flows: the handshake, the request, the answer.
+/// Timeout of each step before data flows: the handshake, the request and the response.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMBERS_CHECKED_EVERY: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 200;
-/// For each direction: a replica that is slow for a moment does not make its server look dead.
+/// Buffer size per direction, so that a briefly slow replica does not make its server look dead.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Below TLS, which would otherwise make a system call for each 4 KiB that it reads.
+/// Size of the read buffer below TLS, which would otherwise make a system call for each 4 KiB.
 const READ_AHEAD_BYTES: usize = 64 << 10;
 
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -46,7 +46,7 @@ pub trait Others: Send + Sync {
 }
 
 struct Loaded {
-    /// With the time of its last change.
+    /// The directory, with the time of its last change.
     directory: (PathBuf, SystemTime),
     at: Instant,
     papers: Arc<Papers>,
@@ -57,8 +57,9 @@ struct Papers {
     members: Option<Members>,
 }
 
-/// Certificates are renewed, so the identity is read again when its directory has changed, and after a second in any case. Reading
-/// verifies the certificate, which is too much for each of a web page's connections to its database.
+/// Loads the node's identity, with caching: reading verifies the certificate, which is too slow for every
+/// database connection. Certificates are renewed, so the identity is reread when its directory changes, and
+/// after a second in any case.
 fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     static LOADED: Mutex<Option<Loaded>> = Mutex::new(None);
     let directory = (path.to_owned(), path.metadata()?.modified()?);
@@ -68,7 +69,7 @@ fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     {
         return Ok(known.papers.clone());
     }
-    // The members are stored before an identity that needs them, so they are read after it.
+    // Read the member list after the identity, because it is written before an identity that needs it.
     let read = IdentityDirectory::open(path).and_then(|it| Ok((it.load()?, it.load_members()?)));
     let (identity, members) = read.map_err(io::Error::other)?;
     let identity = identity.ok_or_else(|| io::Error::other("this server is of no city"))?;
@@ -172,7 +173,8 @@ pub async fn pass(
     copied.await.map(drop)
 }
 
-/// The same for [`Others`]. Databases have many short connections, and each would clear two large buffers and keep them.
+/// Copies bytes in both directions for [`Others`], with small buffers. Databases have many short connections,
+/// and each would otherwise zero and keep two large buffers.
 pub async fn pass_to_other(mut client: impl Stream, mut service: impl Stream) -> io::Result<()> {
     const BYTES: usize = 32 << 10;
     tokio::io::copy_bidirectional_with_sizes(&mut client, &mut service, BYTES, BYTES).await.map(drop)

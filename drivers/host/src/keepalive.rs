@@ -22,9 +22,10 @@ use tokio::{
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBES_MAX: u32 = 4;
-/// As long as the probes take to find a dead peer.
+/// Silence limit, equal to the time that keepalive probes take to find a dead peer.
 const SILENCE_MS_MAX: u32 = 30_000;
-/// Longer than the repair of an ordinary packet loss.
+/// Time after which unacknowledged data is discarded. It is longer than the recovery from an ordinary packet
+/// loss.
 const DISCARD_AFTER_MS: u32 = 5_000;
 
 /// The socket below a stream.
@@ -47,7 +48,7 @@ impl Socket {
         Monitored { stream, socket: self, checks }
     }
 
-    /// Whether the peer has acknowledged nothing for this long, although it was asked to.
+    /// Whether the peer has acknowledged nothing for this long, although data or probes were sent to it.
     fn is_peer_silent(&self, silence_ms: u32) -> bool {
         let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
         #[allow(unsafe_code, reason = "no safe wrapper has TCP_INFO")]
@@ -64,7 +65,8 @@ impl Socket {
 }
 
 impl Drop for Socket {
-    /// The kernel would go on retransmitting for minutes, and a write that its sender has given up could arrive after newer ones.
+    /// Discards unsent data. The kernel would otherwise retransmit it for minutes, and a write that its
+    /// sender has given up could arrive after newer ones.
     fn drop(&mut self) {
         if self.is_peer_silent(DISCARD_AFTER_MS) {
             let _ = sockopt::set_socket_linger(&self.0, Some(Duration::ZERO));

@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 /// The bytes of an unwrapped project key.
 pub type ProjectKeyBytes = Zeroizing<[u8; 32]>;
 
-/// This node does not have the project's key. That says nothing about the data.
+/// Error: this node does not have the project's key. It does not mean that the data is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Locked;
 
@@ -65,7 +65,7 @@ fn prf(key: &[u8], parts: &[&[u8]]) -> Zeroizing<[u8; 64]> {
     Zeroizing::new(tag.as_ref().try_into().expect("SHA-512 has 64 bytes"))
 }
 
-/// What a database needs beside the key of its disk.
+/// A secret that a database needs in addition to its disk key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DatabaseSecret {
     Password,
@@ -76,7 +76,7 @@ pub enum DatabaseSecret {
 #[derive(Clone, Default)]
 pub struct Keyring {
     projects: Arc<watch::Sender<BTreeMap<ProjectId, ProjectKeyBytes>>>,
-    /// The key of every project.
+    /// In tests, the key used for every project.
     test_key: Option<[u8; 32]>,
 }
 
@@ -87,17 +87,17 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// Has one publicly known key for every project.
+    /// A keyring with one publicly known key for every project.
     pub fn for_tests() -> Self {
         Self { test_key: Some([7; 32]), ..Self::default() }
     }
 
-    /// These are all keys from now on.
+    /// Replaces all keys.
     pub fn replace(&self, projects: BTreeMap<ProjectId, ProjectKeyBytes>) {
         self.projects.send_replace(projects);
     }
 
-    /// Returns when the project's key is here.
+    /// Waits until the project's key is available.
     pub async fn wait_for(&self, project: ProjectId) {
         let mut projects = self.projects.subscribe();
         let _ = projects.wait_for(|keys| self.test_key.is_some() || keys.contains_key(&project)).await;
@@ -113,7 +113,7 @@ impl Keyring {
         self.derive(name, "database", &[]).map(VolumeKey)
     }
 
-    /// `salt` is the database's `secret` in the state.
+    /// Derives a secret of a database. `salt` is the database's `secret` in the state.
     pub fn database_secret(
         &self,
         name: KeyName,
@@ -137,7 +137,8 @@ impl Keyring {
         Ok(Digest(*self.derive(name, "mail", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
     }
 
-    /// The password of a project's restic repository on every backup target; without a project, of the city's. It has 64 hex digits.
+    /// The password (64 hex digits) of a project's restic repository on every backup target, or of the city's
+    /// repository if `project` is `None`.
     pub fn repository_password(&self, project: Option<ProjectId>) -> Result<String, Locked> {
         let key = self.derive(scp_model::secret::key_of(project), "backup repository", &[])?;
         Ok(Digest(*key.first_chunk().expect("SHA-512 has 64 bytes")).to_string())
@@ -151,7 +152,7 @@ impl Keyring {
         Ok(bytes[..16].iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)])).collect())
     }
 
-    /// What a VM's TPM encrypts its state with. `name.resource` is the VM's id.
+    /// The passphrase with which a VM's TPM encrypts its state. `name.resource` is the VM's id.
     pub fn tpm_passphrase(&self, name: KeyName) -> Result<Zeroizing<[u8; 64]>, Locked> {
         let mut passphrase = self.derive(name, "tpm", &[])?;
         // Printable, with 6 bits in each byte.
@@ -159,7 +160,8 @@ impl Keyring {
         Ok(passphrase)
     }
 
-    /// The passphrase of a TPM's state: the one that was restored with it, or else [`Self::tpm_passphrase`].
+    /// The passphrase of a TPM's state: the passphrase that was restored with the state, or else
+    /// [`Self::tpm_passphrase`].
     pub fn passphrase_of_store(
         &self,
         name: KeyName,
@@ -181,7 +183,7 @@ impl Keyring {
         Ok(Wrapped([&nonce[..], &bytes[..], tag.as_ref()].concat()))
     }
 
-    /// None: it was wrapped with another key, or for another resource.
+    /// Returns `None` if the data was wrapped with another key, or for another resource.
     pub fn open(&self, name: KeyName, wrapped: &Wrapped) -> Result<Option<Vec<u8>>, Locked> {
         let cipher = self.wrapping_key(name)?;
         let Some((nonce, rest)) = wrapped.0.split_first_chunk::<NONCE_LEN>() else { return Ok(None) };

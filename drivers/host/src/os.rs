@@ -2,7 +2,7 @@
 
 use std::fs;
 
-/// Its code name, such as `trixie`; `unknown` if it has none.
+/// The operating system's code name, such as `trixie`; `unknown` if it has none.
 pub fn suite() -> String {
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let stated = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));

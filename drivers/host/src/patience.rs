@@ -4,9 +4,11 @@ use std::{fs, pin::pin, sync::LazyLock, time::Duration};
 
 use tokio::time::error::Elapsed;
 
-/// With more runnable threads for each core, an exchange between processes can take a large part of a second.
+/// Runnable threads per core above which the server counts as overloaded. An exchange between processes can
+/// then take a large part of a second.
 const RUNNABLE_PER_CORE_MAX: usize = 8;
-/// A time-out is extended by quarters, to at most eight times its length.
+/// Maximum number of times that a timeout is extended. Each extension adds a quarter of the timeout, up to
+/// eight times its length in total.
 const EXTENSIONS_MAX: u32 = 28;
 
 /// Whether many threads wait for a processor at this moment.

@@ -35,7 +35,8 @@ struct Class {
 }
 
 const PLATFORM: Class = Class { nice: -10, io_level: 0, oom_score_adj: -900 };
-/// The positive score ranks sandboxes before the platform also where `scpd` may not lower its own.
+/// Priority class of tenants. The positive OOM score ranks sandboxes before the platform even where `scpd`
+/// may not lower its own.
 const TENANT: Class = Class { nice: 0, io_level: 4, oom_score_adj: 100 };
 const BACKGROUND: Class = Class { nice: 10, io_level: 7, oom_score_adj: 500 };
 
@@ -43,7 +44,8 @@ const BACKGROUND: Class = Class { nice: 10, io_level: 7, oom_score_adj: 500 };
 /// any other thread starts: the nice value and the I/O priority belong to a thread.
 pub fn raise() -> Vec<&'static str> {
     let mut refused = PLATFORM.apply();
-    // Any group but the root is the choice of a service manager or an administrator, and may carry limits.
+    // Act only if this process is in the root cgroup. Any other group was chosen by a service manager or an
+    // administrator, and may carry limits.
     if let Some(own) = ControlGroup::find("self", "cpu").filter(|own| own.name.is_empty()) {
         let platform = own.create_top_level(PLATFORM_GROUP, PLATFORM_WEIGHT);
         platform.set(&["memory.min"], PLATFORM_MEMORY_MIN_BYTES);
@@ -69,7 +71,7 @@ pub fn background(program: impl AsRef<OsStr>) -> Command {
 
 /// Like [`background`], with the priority of tenants: for runc, and for bulk work that a user waits for.
 pub fn tenant(program: impl AsRef<OsStr>) -> Command {
-    // The root, because with cgroup v1 runc creates a sandbox's group below its own.
+    // Start in the root cgroup, because with cgroup v1 runc creates a sandbox's group below its own.
     let root = platform_group().map(|own| ControlGroup { name: String::new(), ..own });
     TENANT.command(root, program.as_ref())
 }
@@ -92,7 +94,8 @@ impl Class {
         outcomes.into_iter().filter_map(|(setting, outcome)| outcome.is_err().then_some(setting)).collect()
     }
 
-    /// A shell applies the settings, because a `pre_exec` hook would fork all of `scpd` for each command.
+    /// Builds a command in which a shell applies the settings, because a `pre_exec` hook would fork all of
+    /// `scpd` for each command.
     fn command(self, group: Option<ControlGroup>, program: &OsStr) -> Command {
         let Self { nice, io_level, oom_score_adj } = self;
         let increment = (nice - getpriority_process(None).unwrap_or(0)).max(0);
@@ -167,7 +170,7 @@ impl ControlGroup {
         let group = Self { root: self.root.clone(), name: name.into() };
         if fs::create_dir(group.dir()).is_ok() {
             for controller in ["+cpu", "+io", "+memory"] {
-                // Version 1 has no such file.
+                // Ignore the error, because cgroup v1 has no such file.
                 let _ = fs::write(self.root.join("cgroup.subtree_control"), controller);
             }
         }

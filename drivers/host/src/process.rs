@@ -25,16 +25,18 @@ use rustix::{
 
 use crate::lock;
 
-/// A killed process is gone in moments, unless its disk hangs.
+/// Timeout for a killed process to exit, which takes moments unless its disk hangs.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// Logs are in `/run`, which is memory that sockets and leases need too. A server has two logs for each volume.
+/// Maximum size of a log file. Logs are in `/run`, whose memory is also needed for sockets and leases, and a
+/// server has two logs for each volume.
 const LOG_BYTES_MAX: u64 = 256 << 10;
 
-/// When a process began, in clock ticks since boot: tells it from a later one with its number.
+/// When a process started, in clock ticks since boot. This distinguishes it from a later process with the
+/// same pid.
 fn began(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold blanks: fields are counted from behind it.
+    // The name in parentheses may contain spaces, so fields are counted from after it.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     let (state, threads, started) = (fields.first()?, fields.get(17)?, fields.get(19)?);
     // The main thread becomes a zombie while other threads still hold the process's files and locks.
@@ -42,21 +44,23 @@ fn began(pid: u32) -> Option<u64> {
     started.parse().ok().filter(|_| !has_ended)
 }
 
-/// Starts a program that goes on by itself, and notes in `file` who it is. Of `command`, program and arguments count.
+/// Starts a detached program, and records its identity in `file`. Only the program and arguments of `command`
+/// are used.
 ///
-/// It runs only once it is noted. Otherwise a crash in between would leave a process that nobody finds, and that holds the
-/// files and ports which the next one needs. [`bound_logs`] finds `log` if it is `NAME.log` beside `NAME.pid`.
+/// The program runs only once it is recorded. Otherwise a crash in between would leave a process that nobody
+/// finds, and that holds the files and ports which the next one needs. [`bound_logs`] finds `log` if it is
+/// `NAME.log` beside `NAME.pid`.
 pub fn start(command: &Command, file: &Path, log: &Path) -> io::Result<()> {
     start_holding(command, file, log, None)
 }
 
-/// The descriptor under which a process has what [`start_holding`] gave it.
+/// The descriptor number under which a process inherits the file passed to [`start_holding`].
 pub(crate) const HELD_FD: i32 = 3;
 
 /// Like [`start`], and the process inherits the descriptor `held`.
 pub fn start_holding(command: &Command, file: &Path, log: &Path, held: Option<OwnedFd>) -> io::Result<()> {
     let log = fs::File::options().create(true).append(true).mode(0o600).open(log)?;
-    // The shell gets it as its output, and moves it.
+    // Pass the descriptor as the shell's standard output, from where the shell moves it.
     let (output, moved) = match held {
         Some(held) => (held, format!("{HELD_FD}>&1 1>&2")),
         None => (log.try_clone()?.into(), String::new()),
@@ -67,14 +71,15 @@ pub fn start_holding(command: &Command, file: &Path, log: &Path, held: Option<Ow
     let mut child = shell.stdin(Stdio::piped()).stdout(output).stderr(log).process_group(0).spawn()?;
     let mut input = child.stdin.take().expect("its input is a pipe");
     let noted = note(child.id(), file);
-    // While we live it is our child, and somebody has to ask how it ended.
+    // The process is our child while we live, so it has to be reaped.
     std::thread::spawn(move || drop(child.wait()));
     noted?;
     input.write_all(b"\n")
 }
 
-/// Rotates the large logs of all processes in a driver's run directory and its subdirectories, also by an earlier `scpd`. The end of each moves to
-/// `NAME.log.1`. The process appends to its log, so it continues at the new end.
+/// Rotates the large logs in a driver's run directory and its subdirectories, including those of processes
+/// started by an earlier `scpd`. The end of each log moves to `NAME.log.1`. Processes append to their logs,
+/// so they continue at the new end.
 pub fn bound_logs(run: &Path) -> io::Result<()> {
     bound_logs_within(run, 1)
 }
@@ -99,7 +104,7 @@ fn rotate(path: &Path) -> io::Result<()> {
     log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_BYTES_MAX)))?;
     let mut end = Vec::new();
     (&log).take(LOG_BYTES_MAX).read_to_end(&mut end)?;
-    // First, because the file system may be full.
+    // Truncate first, because the file system may be full.
     log.set_len(0)?;
     crate::file::replace(&path.with_extension("log.1"), &end)
 }
@@ -111,7 +116,7 @@ pub fn is_outdated(pid: Pid, program: &Path) -> bool {
     running.zip(file(program)).is_some_and(|(running, installed)| running != installed)
 }
 
-/// Whether the process that a file names lives, and is what `command` would start now.
+/// Whether the process in a pid file is alive, and runs what `command` would start now.
 pub fn runs(file: &Path, command: &Command) -> bool {
     let Some(pid) = find(file) else { return false };
     let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
@@ -120,13 +125,13 @@ pub fn runs(file: &Path, command: &Command) -> bool {
         && !is_outdated(pid, command.get_program().as_ref())
 }
 
-/// Notes in `file` who a process is.
+/// Records the identity of a process in `file`.
 pub fn note(pid: u32, file: &Path) -> io::Result<()> {
     let began = began(pid).unwrap_or_default();
     crate::file::write_private(file, format!("{pid} {began}"))
 }
 
-/// The process that a file names, if it lives.
+/// Returns the process in a pid file, if it is alive.
 pub fn find(file: &Path) -> Option<Pid> {
     let mut text = [0; 64];
     let length = fs::File::open(file).ok()?.read(&mut text).ok()?;
@@ -137,7 +142,8 @@ pub fn find(file: &Path) -> Option<Pid> {
     if found().get(&(number, since)).is_some_and(is_running) {
         return Some(pid);
     }
-    // Opened first, so that it cannot belong to a later process with the same number.
+    // Open the pidfd before checking the start time, so that it cannot belong to a later process with the
+    // same pid.
     let handle = pidfd_open(pid, PidfdFlags::empty());
     let is_found = began(number) == Some(since);
     let mut found = found();
@@ -153,7 +159,7 @@ fn is_running(handle: &OwnedFd) -> bool {
     poll(&mut [PollFd::new(handle, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
 }
 
-/// Ends it by force, and waits until it is gone.
+/// Kills the process, and waits until it has exited.
 pub async fn kill(file: &Path) -> io::Result<()> {
     signal_kill(file);
     wait_for_end(file).await
@@ -162,7 +168,7 @@ pub async fn kill(file: &Path) -> io::Result<()> {
 /// Sends SIGKILL, and does not wait.
 pub fn signal_kill(file: &Path) {
     if let Some(pid) = find(file) {
-        // Gone already is as good.
+        // A process that has already exited is fine.
         let _ = kill_process(pid, Signal::KILL);
     }
 }

@@ -11,7 +11,8 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-/// The periods in a row for which a program may only wait for its disk, as in one `fsync` of gigabytes.
+/// Maximum number of consecutive periods in which a program may only wait for its disk, as in one `fsync` of
+/// gigabytes.
 const DISK_WAITS_MAX: u32 = 12;
 
 #[derive(Debug, Clone, Copy)]
@@ -23,7 +24,8 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// For any program that does its work itself. One that waits for a server needs a check of that server.
+    /// The limit for any program that does its work itself. One that waits for a server needs a check of that
+    /// server.
     pub const PROGRESS: Self = Self::Stall(Duration::from_secs(300));
 
     fn period(self) -> Duration {
@@ -55,7 +57,8 @@ pub async fn wait(child: Child, limit: Limit) -> io::Result<Output> {
     }
 }
 
-/// The same functions for threads without a runtime. The program starts in the calling thread's namespaces.
+/// Blocking variants of these functions, for threads without a runtime. The program starts in the calling
+/// thread's namespaces.
 pub mod blocking {
     use std::{
         io,
@@ -141,7 +144,8 @@ impl Process {
         Work { bytes, ticks: self.ticks }
     }
 
-    /// A child of this process, and then its descendants. Empty if it was reaped: its pid may be another's.
+    /// Returns a child of this process, followed by its descendants. Empty if the child was reaped, because
+    /// its pid may have been reused.
     fn family(child: u32) -> Vec<Self> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let mut others: Vec<Self> =
@@ -180,7 +184,7 @@ impl Watch {
             Limit::Deadline(_) => "did not end within",
         };
         for pid in family.iter().filter_map(|it| Pid::from_raw(it.pid.try_into().ok()?)) {
-            // It may just have ended.
+            // Ignore the error: the process may just have exited.
             let _ = kill_process(pid, Signal::KILL);
         }
         let (name, seconds) = (family.first().map_or("it", |it| &it.name), self.limit.period().as_secs());

@@ -34,7 +34,7 @@ impl Supervised {
         Self { pid_file }
     }
 
-    /// None: the process does not run.
+    /// Returns `None` if the process is not running.
     pub fn pid(&self) -> Option<Pid> {
         process::find(&self.pid_file)
     }
@@ -43,7 +43,7 @@ impl Supervised {
         self.pid_file.with_extension("log")
     }
 
-    /// For error messages: a process that fails usually logs the cause last.
+    /// The last log line, for error messages: a failing process usually logs the cause last.
     pub fn last_log_line(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(&log).lines().last().unwrap_or("the process logged nothing").to_owned()
@@ -119,7 +119,7 @@ pub fn end_blocking(pid: Pid, signals: &[Signal], limit: Duration) -> io::Result
     };
     let limit = Timespec::try_from(limit).expect("a limit of seconds fits");
     for signal in signals {
-        // The process may just have ended.
+        // Ignore the error: the process may just have exited.
         let _ = pidfd_send_signal(&handle, *signal);
         if poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&limit))? > 0 {
             return Ok(());

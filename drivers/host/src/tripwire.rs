@@ -12,11 +12,12 @@ use rustix::{
 
 use crate::process::{self, HELD_FD};
 
-/// The kernel's default of 128 is shared by all of root's programs, and each replica takes one.
+/// The setting that limits inotify instances. The kernel's default of 128 is shared by all of root's
+/// programs, and each replica takes one.
 const INSTANCES_LIMIT: &str = "/proc/sys/fs/inotify/max_user_instances";
 const INSTANCES_MIN: u32 = 8192;
 
-/// A tripwire on a file, for [`process::start_holding`].
+/// Creates a tripwire (an inotify watch) on a file, for [`process::start_holding`].
 pub fn set(file: &Path) -> io::Result<OwnedFd> {
     let limit = fs::read_to_string(INSTANCES_LIMIT).ok().and_then(|text| text.trim().parse::<u32>().ok());
     if limit.is_some_and(|limit| limit < INSTANCES_MIN) {

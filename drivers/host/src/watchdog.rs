@@ -22,9 +22,10 @@ use crate::{patience, process};
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time to the next probe of a volume's or share's process that has answered. A server has hundreds of them.
 pub const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
-/// Failed probes in a row of a process that does nothing. It leaves more than half of 15 s for the replacement.
+/// Number of consecutive failed probes after which an idle process counts as hung. That leaves more than half
+/// of 15 s to replace the process.
 const IDLE_PROBES_MAX: u32 = 5;
-/// Failed probes in a row of a process that is busy: it is in an endless loop.
+/// Number of consecutive failed probes after which a busy process counts as being in an endless loop.
 const BUSY_PROBES_MAX: u32 = 120;
 
 /// Paces the probes of a group of processes, and counts those that fail.

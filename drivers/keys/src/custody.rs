@@ -37,7 +37,7 @@ pub enum Error {
     NotErased(#[from] io::Error),
 }
 
-/// The secret of one dealing, and the earlier ones that it carries.
+/// The city's secret from one dealing (one split into shares), and the earlier secrets that it unwraps.
 #[derive(Clone, Default)]
 struct Secrets {
     check: Option<Digest>,
@@ -70,7 +70,7 @@ impl Secrets {
     }
 }
 
-/// This server's shares, and the secrets in its memory.
+/// This server's shares of the city's secret, and the secrets in its memory.
 pub struct Custody {
     shares: Shares,
     secrets: Mutex<Secrets>,
@@ -78,12 +78,12 @@ pub struct Custody {
 }
 
 impl Custody {
-    /// Locked. `dir` is for shares, and is created with the first.
+    /// Creates a locked custody. `dir` holds the shares, and is created with the first one.
     pub fn new(dir: PathBuf) -> Self {
         Self { shares: Shares { dir }, secrets: Mutex::default(), keyring: Keyring::default() }
     }
 
-    /// Has the project keys whenever this server is unlocked.
+    /// The keyring, which has the project keys whenever this server is unlocked.
     pub fn keyring(&self) -> Keyring {
         self.keyring.clone()
     }
@@ -100,7 +100,8 @@ impl Custody {
         self.shares.load(dealing, *dealing.holders.get(&me)?).ok()
     }
 
-    /// Reads this server's share from its disk. None: it is intact, or the server was given none.
+    /// Checks this server's share on its disk. Returns `None` if it is intact, or if the server was given
+    /// none.
     pub fn share_fault(&self, me: NodeId, dealing: &Dealing) -> Option<ShareFault> {
         self.shares.load(dealing, *dealing.holders.get(&me)?).err()
     }
@@ -110,13 +111,13 @@ impl Custody {
         self.shares.store(share)
     }
 
-    /// For a current member that unlocks.
+    /// This server's contribution (its share, or the secret itself) to a current member that is unlocking.
     pub fn part(&self, me: NodeId, dealing: &Dealing) -> Option<Part> {
         let secret = self.secrets().of(dealing).cloned();
         secret.map(Part::Secret).or_else(|| self.share(me, dealing).map(Part::Share))
     }
 
-    /// For a server that has left its city.
+    /// Forgets the key material after this server has left its city.
     pub fn forget(&self) -> io::Result<()> {
         *self.secrets() = Secrets::default();
         self.keyring.replace(BTreeMap::new());
@@ -131,7 +132,8 @@ impl Custody {
             true => Ok(()),
             false => self.collect(city, dealing, &view.members).await.and_then(|it| self.adopt(dealing, it)),
         };
-        // Also when that failed: the secrets of the dealing before open all but the newest projects.
+        // Do this even if unlocking failed: the secrets of the previous dealing open all but the newest
+        // projects.
         self.fill_keyring(&view.keys);
         unlocked
     }
@@ -159,7 +161,7 @@ impl Custody {
         let me = city.me();
         let mut shares: BTreeMap<NodeId, Secret> =
             self.share(me, dealing).map(|it| (me, it)).into_iter().collect();
-        // A member without a share may have been given the recovery code.
+        // Also query members without a share, because one may have been unlocked with the recovery code.
         let is_small = members.len() <= 2 * HOLDERS_MAX;
         let is_asked = |node: &NodeId| *node != me && (is_small || dealing.holders.contains_key(node));
         let request = |node: NodeId| async move { (node, city.request_part(node, dealing.check).await) };
@@ -206,7 +208,8 @@ impl Custody {
     }
 }
 
-/// Deals the secret when that is due. It repeats a failed attempt with the same shares, so that they do not pile up on disks.
+/// Splits the city's secret into shares and distributes them when that is due. A failed attempt is repeated
+/// with the same shares, so that shares do not pile up on disks.
 #[derive(Default)]
 pub struct Dealer {
     attempt: Option<Attempt>,
@@ -222,7 +225,8 @@ impl Attempt {
     fn new(plan: Plan, keys: &CityKeys, known: &Secrets) -> Result<Self, Error> {
         let secret = Secret::generate();
         let shares = secret.split(plan.threshold, plan.holders.iter().copied());
-        // The current secret in any case: a project may get a key with it before this dealing commits.
+        // Always include the current secret, because a project may get a key wrapped with it before this
+        // dealing commits.
         let current = keys.dealing.as_ref().map(|dealing| dealing.generation);
         let needed: BTreeSet<u64> = keys.projects.values().map(|key| key.generation).chain(current).collect();
         let former = needed.into_iter().map(|generation| {
@@ -238,7 +242,7 @@ impl Attempt {
             sealed: secret.seal(plan.recovery_key).ok_or(Error::Inconsistent)?,
             former: former.collect::<Option<_>>().ok_or(Error::Inconsistent)?,
         };
-        // The old shares are erased afterwards, so the new ones are tried first.
+        // The old shares are erased afterwards, so verify the new ones first.
         let enough = shares.iter().take(plan.threshold.into()).map(|(node, share)| (*node, share.clone()));
         Secrets::open(&dealing, Secret::combine(&enough.collect()))?;
         Ok(Self { plan, dealing, shares })
@@ -246,8 +250,9 @@ impl Attempt {
 }
 
 impl Dealer {
-    /// The leader deals when the servers or the recovery code have changed, and any server when its own share is lost. Of two
-    /// dealers, one is refused. A server that has the current secret also erases its older shares here.
+    /// Deals new shares if that is due: on the leader when the servers or the recovery code have changed, and
+    /// on any server whose own share is lost. Of two concurrent dealers, one is refused. A server that has
+    /// the current secret also erases its older shares here.
     pub async fn deal_if_due(&mut self, custody: &Custody, city: &dyn City) -> Result<(), Error> {
         let (view, me, known) = (city.view(), city.me(), custody.secrets().clone());
         if let Some(dealing) = view.keys.dealing.as_ref().filter(|dealing| known.of(dealing).is_some()) {

@@ -37,7 +37,7 @@ pub use self::{
     shares::ShareFault,
 };
 
-/// What one server knows of its city. It may be out of date.
+/// One server's view of its city, which may be out of date.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     pub keys: Arc<CityKeys>,
@@ -51,7 +51,7 @@ pub struct View {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Share {
     pub generation: u64,
-    /// [`Dealing::check`](scp_model::keys::Dealing::check).
+    /// See [`Dealing::check`](scp_model::keys::Dealing::check).
     pub check: Digest,
     pub value: Secret,
 }
@@ -60,7 +60,7 @@ pub struct Share {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     Share(Secret),
-    /// The server is unlocked.
+    /// The secret itself, from a server that is unlocked.
     Secret(Secret),
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// None: the city has no recovery code, or too few of its servers are up.
+    /// Returns `None` if the city has no recovery code, or too few of its servers are up.
     pub(crate) fn of(view: &View) -> Option<Self> {
         let (recovery_key, current) = (view.keys.recovery_key?, view.keys.dealing.as_ref());
         if view.up.len() < servers_to_deal(view.members.len()) {
@@ -36,7 +36,7 @@ impl Plan {
         })
     }
 
-    /// A holder that is only down keeps its share.
+    /// Whether the dealing satisfies the plan. A holder that is only down keeps its share.
     pub(crate) fn is_met_by(&self, dealing: &Dealing, members: &BTreeSet<NodeId>) -> bool {
         (dealing.threshold, dealing.recovery_key) == (self.threshold, self.recovery_key)
             && self.holders.iter().all(|node| dealing.holders.contains_key(node))

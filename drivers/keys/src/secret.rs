@@ -50,7 +50,8 @@ fn x_of(node: NodeId) -> Scalar {
     Scalar::from(node.0) + Scalar::ONE
 }
 
-/// The key that the owners of `own` and `other` both compute. One of them is `ephemeral`, and the other `recipient`.
+/// Derives the shared key that the owners of `own` and `other` both compute. One of the two public keys is
+/// `ephemeral`, and the other is `recipient`.
 fn agree(own: &SigningKey, other: &[u8; 32], ephemeral: &[u8; 32], recipient: &[u8; 32]) -> Option<Secret> {
     let other = VerifyingKey::from_bytes(other).ok().filter(|key| !key.is_weak())?;
     let shared = other.to_montgomery().mul_clamped(own.to_scalar_bytes());
@@ -66,12 +67,13 @@ impl Secret {
         Scalar::from_bytes_mod_order(self.0)
     }
 
-    /// Identifies it without revealing it.
+    /// Returns a digest that identifies the secret without revealing it.
     pub(crate) fn check(&self) -> Digest {
         Digest(hash(&[b"scp check", &self.0]))
     }
 
-    /// Any `threshold` of the shares give the secret, and fewer say nothing about it.
+    /// Splits the secret into shares. Any `threshold` of them give the secret, and fewer reveal nothing about
+    /// it.
     pub(crate) fn split(
         &self,
         threshold: u8,
@@ -107,7 +109,7 @@ impl Secret {
         Wrapped([&nonce[..], &bytes[..], tag.as_ref()].concat())
     }
 
-    /// None: it was wrapped with another key or for another purpose, or is damaged.
+    /// Returns `None` if the secret was wrapped with another key or for another purpose, or is damaged.
     pub(crate) fn open(&self, wrapped: &[u8], purpose: &str) -> Option<Self> {
         let (nonce, rest) = wrapped.split_first_chunk::<NONCE_LEN>()?;
         let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(rest.to_vec()));
@@ -115,7 +117,7 @@ impl Secret {
         <[u8; 32]>::try_from(&*opened).ok().map(Self)
     }
 
-    /// For the owner of the private key. None: there can be no such key.
+    /// Seals the secret for the owner of the private key. Returns `None` if no such key can exist.
     pub(crate) fn seal(&self, recipient: PublicKey) -> Option<Wrapped> {
         let own = SigningKey::from_bytes(&random());
         let ephemeral = own.verifying_key().to_bytes();
@@ -132,18 +134,18 @@ impl Secret {
 /// The length of a sealed key: the ephemeral public key, the nonce, the key and the tag.
 pub const SEALED_KEY_BYTES: usize = 32 + NONCE_LEN + 32 + 16;
 
-/// A random key, and that key sealed to a recovery code. None: no code has this public key.
+/// Returns a random key, and that key sealed to a recovery code. `None` if the public key is invalid.
 pub fn new_sealed_key(recovery_key: PublicKey) -> Option<(Digest, Wrapped)> {
     let key = Secret::generate();
     Some((Digest(key.0), key.seal(recovery_key)?))
 }
 
-/// Seals an existing key. None: no code has this public key.
+/// Seals an existing key to a recovery code. `None` if the public key is invalid.
 pub fn seal_key(key: Digest, recovery_key: PublicKey) -> Option<Wrapped> {
     Secret(key.0).seal(recovery_key)
 }
 
-/// None: it was sealed to another recovery code, or is damaged.
+/// Returns `None` if the key was sealed to another recovery code, or is damaged.
 pub fn unseal_key(sealed: &Wrapped, seed: &[u8; 32]) -> Option<Digest> {
     Secret::unseal(sealed, seed).map(|key| Digest(key.0))
 }

@@ -33,14 +33,14 @@ impl Shares {
         self.dir.join(format!("{generation}-{check}"))
     }
 
-    /// Returns when the share would survive a power cut.
+    /// Stores a share, and returns when it is durable.
     pub(crate) fn store(&self, share: &Share) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         self.dir.parent().map_or(Ok(()), sync_dir)?;
         replace(&self.path(share.generation, share.check), &share.value.0)
     }
 
-    /// `check` is the share's hash in the dealing.
+    /// Loads and verifies a share. `check` is the share's hash in the dealing.
     pub(crate) fn load(&self, dealing: &Dealing, check: Digest) -> Result<Secret, ShareFault> {
         let bytes = match fs::read(self.path(dealing.generation, dealing.check)) {
             Ok(bytes) => Zeroizing::new(bytes),
@@ -51,14 +51,15 @@ impl Shares {
         share.filter(|share| share.check() == check).ok_or(ShareFault::Damaged)
     }
 
-    /// Erases the shares of dealings that can never be the city's again. Those of later generations may still commit.
+    /// Erases the shares of dealings that can never become current again. Shares of later generations are
+    /// kept, because those dealings may still commit.
     pub(crate) fn erase_before(&self, dealing: &Dealing) -> io::Result<()> {
         let current = self.path(dealing.generation, dealing.check);
         let generation = |path: &Path| path.file_name()?.to_str()?.split_once('-')?.0.parse::<u64>().ok();
         self.erase(|path| path != current && generation(path).is_some_and(|it| it <= dealing.generation))
     }
 
-    /// Overwrites before it deletes. An SSD may keep the old block all the same.
+    /// Overwrites and deletes the obsolete shares. An SSD may keep the old block anyway.
     pub(crate) fn erase(&self, is_obsolete: impl Fn(&Path) -> bool) -> io::Result<()> {
         let Some(entries) = found(fs::read_dir(&self.dir))? else { return Ok(()) };
         for entry in entries {

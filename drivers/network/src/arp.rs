@@ -27,7 +27,8 @@ const BROADCAST: Mac = [0xff; 6];
 const ETHER_TYPE: [u8; 2] = [8, 6];
 const FIXED: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
-/// Neighbours answer within a fraction of a millisecond; a busy one is given time, since what it holds would be taken from it.
+/// Timeout for an ARP reply. Neighbours reply within a fraction of a millisecond, but a busy one gets extra
+/// time because its address would otherwise be taken over.
 const ANSWER_WITHIN: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,23 +37,24 @@ enum Operation {
     Reply,
 }
 
-/// What a packet says of its sender.
+/// The sender's details in an ARP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Said {
     pub(crate) mac: Mac,
     pub(crate) address: Ipv4Addr,
-    /// It speaks of its sender and asks for nobody else.
+    /// The packet announces its sender's address and asks for no other.
     pub(crate) is_announcement: bool,
-    /// Whom it answers. Who still has an address that we announce answers that first.
+    /// The packet's recipient. It matters because a machine that still has an address that we announce first
+    /// replies to our announcement.
     pub(crate) to: Mac,
 }
 
-/// An interface, as the one who speaks there.
+/// An interface as the sender of ARP packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Speaker {
     pub(crate) index: u32,
     pub(crate) mac: Mac,
-    /// An address of the server's own; unspecified: it has none.
+    /// The server's own address on the interface, or the unspecified address if it has none.
     pub(crate) address: Ipv4Addr,
 }
 
@@ -75,13 +77,13 @@ pub(crate) fn parse(packet: &[u8]) -> Option<Said> {
     Some(Said { mac: mac(8), address: address(14), is_announcement: address(14) == address(24), to: mac(18) })
 }
 
-/// Hears all ARP of the calling thread's network namespace.
+/// Opens a socket that receives all ARP packets of the calling thread's network namespace.
 pub(crate) fn listen() -> io::Result<OwnedFd> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     Ok(socket_with(AddressFamily::PACKET, SocketType::DGRAM, flags, Some(eth::ARP))?)
 }
 
-/// The next packet; none: there is none yet.
+/// Returns the next packet, or `None` if none is waiting.
 fn hear(socket: &OwnedFd) -> io::Result<Option<Said>> {
     loop {
         let mut buffer = [0; 64];
@@ -91,7 +93,7 @@ fn hear(socket: &OwnedFd) -> io::Result<Option<Said>> {
                 None => continue,
             },
             Err(Errno::AGAIN) => return Ok(None),
-            // Interfaces go down; others speak on.
+            // One interface going down does not affect the others.
             Err(Errno::INTR | Errno::NETDOWN) => continue,
             Err(error) => return Err(error.into()),
         }
@@ -121,7 +123,8 @@ pub(crate) fn send(socket: &OwnedFd, index: u32, packet: &[u8]) -> io::Result<()
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Tells everybody that an address is at the speaker's interface. Some hear requests only, some replies only.
+/// Announces that the addresses are at the speaker's interface. Some hosts accept only requests, and some
+/// only replies.
 pub(crate) fn announce(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     let socket = listen()?;
     for address in addresses {
@@ -139,7 +142,7 @@ pub(crate) fn announce_host(index: u32, mac: Mac, address: Ipv4Addr) -> io::Resu
     send(&socket, index, &parts.concat())
 }
 
-/// Those of the addresses that somebody else answers for, and who does.
+/// Returns the addresses that another machine answers for, each with that machine's MAC.
 pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeMap<Ipv4Addr, Mac>> {
     request(speaker, addresses, ANSWER_WITHIN, |said| said.mac != speaker.mac)
 }

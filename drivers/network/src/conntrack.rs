@@ -10,7 +10,7 @@ use std::{
 
 use crate::{NetworkError, tools};
 
-/// What `conntrack` lists of the TCP and UDP flows with these addresses.
+/// The output of `conntrack` for the TCP and UDP flows with these addresses.
 pub(crate) fn list(addresses: &[IpAddr]) -> Result<String, NetworkError> {
     let is_of_guest = |line: &&str| {
         let mut sources =
@@ -26,10 +26,10 @@ pub(crate) fn insert(lines: &str) -> Result<(), NetworkError> {
     tools::run("conntrack", &["--load-file", "-"], lines).map(drop)
 }
 
-/// Deletes the connections that go to one of these addresses in either direction.
+/// Deletes the tracked connections to one of these addresses, in either direction.
 ///
-/// Each run of `conntrack` scans the whole kernel table, which takes 15 ms or more and is part of a migrated guest's pause. Most
-/// addresses have no connections, so one listing finds the deletions that are needed.
+/// Each run of `conntrack` scans the whole kernel table, which takes 15 ms or more and adds to a migrated
+/// guest's pause. Most addresses have no connections, so one listing first finds which deletions are needed.
 pub(crate) fn delete_to(addresses: &BTreeSet<Ipv4Addr>) -> Result<(), NetworkError> {
     if addresses.is_empty() {
         return Ok(());
@@ -57,7 +57,7 @@ pub(crate) fn delete(filter: &[&str]) -> Result<(), NetworkError> {
     }
 }
 
-/// The arguments that create an answered flow again, with its translation.
+/// Returns the `conntrack` arguments that recreate an answered flow, including its NAT.
 fn insertion(line: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let values = |key: &str| -> Option<[&str; 2]> {
@@ -80,7 +80,7 @@ fn insertion(line: &str) -> Option<String> {
     if (reply_from, reply_from_port) != (to, to_port) {
         line.push_str(&format!(" --dst-nat {reply_from}:{reply_from_port}"));
     }
-    // A connection that came through another node's floating IP.
+    // Keep the mark, which identifies a connection that came through another node's floating IP.
     let mark = words.iter().find_map(|word| word.strip_prefix("mark=")).filter(|mark| *mark != "0");
     line.extend(mark.map(|mark| format!(" --mark {mark}")));
     Some(line)

@@ -16,30 +16,32 @@ use crate::{
     rules::node::RESOLVER_PORT,
 };
 
-/// Debian's package makes this user, who has to be able to read the files.
+/// The user that dnsmasq runs as. Debian's package creates it, and it must be able to read the files.
 pub(crate) const USER: &str = "dnsmasq";
 
-/// Guests ask again after half of it. Their addresses never change.
+/// The DHCP lease time. Guests renew after half of it. Their addresses never change.
 const LEASE: &str = "1h";
-/// Seconds between the router's announcements, and how long one holds.
+/// Interval and lifetime of router advertisements, in seconds.
 const ANNOUNCED: &str = "60,1800";
 /// A lifetime of zero announces the prefixes but no default route.
 const ANNOUNCED_WITHOUT_ROUTE: &str = "60,0";
 
-/// Who all routers are to DHCPv6: a guest that moves finds its server again. The number is that of examples (RFC 5612).
+/// The DHCPv6 identity of all routers, so that a guest that moves finds its server again. The number is the
+/// one reserved for examples (RFC 5612).
 const DUID: &str = "32473,53:43:50";
 
-/// Of a router whose own would not be one; its order is refused before.
+/// Fallback domain for a router whose own domain is invalid. Such a configuration is normally refused
+/// earlier.
 const NO_DOMAIN: &str = "internal";
 
 /// Files of one dnsmasq.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Files {
-    /// Read at its start.
+    /// The configuration, which dnsmasq reads only at startup.
     pub(crate) configuration: String,
-    /// Who gets which address; read again on demand.
+    /// Address assignments; reloaded on demand.
     pub(crate) leases: String,
-    /// Whose name is which address; read again on demand.
+    /// Host names and their addresses; reloaded on demand.
     pub(crate) names: String,
 }
 
@@ -50,7 +52,7 @@ const WRITES: &str = "a string takes all";
 pub(crate) struct DnsmasqContext<'a> {
     pub(crate) router: NetNumber,
     pub(crate) mtu: u32,
-    /// Of its files.
+    /// The directory of dnsmasq's files.
     pub(crate) dir: &'a Path,
 }
 
@@ -92,7 +94,7 @@ fn add_segment(text: &mut String, router: &Router, number: NetNumber, mtu: u32) 
         };
         writeln!(text, "dhcp-range=set:{tag},{range}").expect(WRITES);
         if router.lan.is_some() {
-            // The bridge has no address in the subnet.
+            // Name the subnet explicitly, because the bridge has no address in it.
             writeln!(text, "shared-network={bridge},{}", subnet.gateway).expect(WRITES);
         }
         for option in dhcp_options(subnet, router) {
@@ -125,7 +127,8 @@ fn dhcp_options(subnet: &Subnet, router: &Router) -> Vec<String> {
         // An unspecified next hop means "on the link".
         let hop = if is_bridged { Ipv4Addr::UNSPECIFIED.into() } else { *gateway };
         write!(routes, ",{}/32,{hop}", names::METADATA).expect(WRITES);
-        // A client that gets these routes ignores the router option (RFC 3442).
+        // Add the default route too, because a client that gets these routes ignores the router option (RFC
+        // 3442).
         if !options.has_no_gateway && options.routes.iter().all(|route| route.to.prefix() > 0) {
             write!(routes, ",0.0.0.0/0,{gateway}").expect(WRITES);
         }
@@ -141,7 +144,8 @@ fn mask(prefix: u8) -> Ipv4Addr {
 
 fn lease(segment: &Segment, port: &LocalPort, domain: &str) -> String {
     let mac = names::mac(port.mac);
-    // A label has no dots; what a guest is called is not what it is found by.
+    // A DNS label has no dots. This only affects the guest's host name, not the name under which it is
+    // resolved.
     let name = port.hostname.as_str().replace('.', "-");
     let address = |address: &IpAddr| match address.is_ipv4() {
         true => format!("{mac},{address},{name}.{domain}\n"),
@@ -163,7 +167,7 @@ fn name_table(router: &Router, domain: &str) -> String {
     text
 }
 
-/// Of the node's resolver: it asks whom the node asks, for routers only.
+/// The files of the node's resolver, which serves only routers and uses the node's upstream servers.
 pub(crate) fn of_node() -> Files {
     let configuration = format!(
         "user={USER}\nport={RESOLVER_PORT}\nno-hosts\nbind-dynamic\nexcept-interface=lo\n\

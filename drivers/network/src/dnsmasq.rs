@@ -26,13 +26,14 @@ use tokio::time::Instant;
 
 use crate::{NetworkError, dns::Files, names, tools};
 
-/// It ends in milliseconds; one that hangs is killed.
+/// dnsmasq exits in milliseconds; one that hangs is killed.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
-/// It answers in microseconds; this allows for a loaded server.
+/// dnsmasq responds in microseconds; this limit allows for a loaded server.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// A dnsmasq that waits for the CPU or a disk may fail so many health checks; after that it is in an endless loop.
+/// Number of health checks that a dnsmasq waiting for the CPU or a disk may fail. After that it counts as
+/// being in an endless loop.
 const BUSY_CHECKS_MAX: u32 = 15;
-/// It binds a new address a moment after the address appears, so the query is repeated.
+/// dnsmasq binds a new address a moment after the address appears, so the query is repeated.
 const QUERY_EVERY: Duration = Duration::from_millis(100);
 /// `version.bind CH TXT`, which dnsmasq answers without an upstream server.
 const QUERY: &[u8] = b"sc\0\0\0\x01\0\0\0\0\0\0\x07version\x04bind\0\0\x10\0\x03";
@@ -57,9 +58,9 @@ impl fmt::Display for Failure {
 #[derive(Debug)]
 pub(crate) struct Dnsmasq {
     dir: PathBuf,
-    /// What it was told last; none: not known.
+    /// The files that dnsmasq was last given; `None` if unknown.
     told: Option<Files>,
-    /// Health checks that it has failed in a row.
+    /// Number of consecutive failed health checks.
     failed_checks: u32,
 }
 
@@ -79,12 +80,12 @@ impl Dnsmasq {
         let line = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
         let word = line.split(|byte| *byte == 0).find_map(|word| word.strip_prefix(b"--conf-file="))?;
         let path = PathBuf::from(std::str::from_utf8(word).ok()?);
-        // Another program may have the number by now.
+        // The PID may have been reused by another program.
         (path.parent() == Some(&self.dir)).then_some((pid, path))
     }
 
-    /// Has it run with these files and answer at `listener`, in the network namespace of the calling thread. A router
-    /// without subnets has no listener.
+    /// Ensures that dnsmasq runs with these files and responds at `listener`, in the calling thread's network
+    /// namespace. A router without subnets has no listener.
     pub(crate) fn ensure(
         &mut self,
         files: &Files,
@@ -94,7 +95,7 @@ impl Dnsmasq {
         let configuration = self.dir.join(format!("conf-{digest:032x}"));
         let mut process = self.process();
         let is_right = process.as_ref().is_some_and(|(_, path)| *path == configuration);
-        // One that was never started, or that we ended, is no failure.
+        // A process that was never started, or that we stopped, has not failed.
         let mut failure = (process.is_none() && self.told.is_some()).then_some(Failure::Ended);
         if is_right && self.is_hung(listener)? {
             self.end(&[Signal::KILL])?;
@@ -111,7 +112,7 @@ impl Dnsmasq {
         let offered = if kept.is_some() { offered.as_str() } else { "" };
         self.write(&configuration, files, offered).map_err(|error| NetworkError::file(&self.dir, &error))?;
         match kept {
-            // One that ended just now is started next time.
+            // A process that has just exited is started next time.
             Some((pid, _)) => kill_process(pid, Signal::HUP).unwrap_or_default(),
             None => self.start(&configuration)?,
         }
@@ -132,7 +133,8 @@ impl Dnsmasq {
         Ok(true)
     }
 
-    /// Every line that the running process has had in `leases`. It keeps an address leased also after its port is gone.
+    /// Returns every line that the running dnsmasq has ever had in `leases`, because it keeps an address
+    /// leased even after the port is gone.
     fn offered(&self) -> String {
         let texts =
             ["offered", "leases"].map(|name| fs::read_to_string(self.dir.join(name)).unwrap_or_default());
@@ -155,13 +157,13 @@ impl Dnsmasq {
             (&self.dir.join("names"), files.names.as_str()),
         ];
         for (path, text) in files {
-            // Atomically: dnsmasq may read at any moment.
+            // Replace the file atomically, because dnsmasq may read it at any moment.
             scp_host::file::replace_public(path, text.as_bytes())?;
         }
         Ok(())
     }
 
-    /// It goes to the background once it listens, and says before that why it cannot.
+    /// dnsmasq goes to the background once it listens; if it cannot, it prints the reason first.
     fn start(&self, configuration: &Path) -> Result<(), NetworkError> {
         let pid = self.dir.join("pid");
         let words =
@@ -169,7 +171,7 @@ impl Dnsmasq {
         tools::run("dnsmasq", &[&words[0], &words[1]], "").map(drop)
     }
 
-    /// Ends it with the first of these signals that has an effect; its files stay.
+    /// Stops dnsmasq with the first of these signals that has an effect. Its files are kept.
     fn end(&mut self, signals: &[Signal]) -> Result<(), NetworkError> {
         self.told = None;
         let Some((pid, _)) = self.process() else { return Ok(()) };
@@ -177,7 +179,7 @@ impl Dnsmasq {
             .map_err(|error| NetworkError::Tool { program: "dnsmasq".into(), why: error.to_string() })
     }
 
-    /// Its files stay.
+    /// Stops dnsmasq and keeps its files.
     pub(crate) fn stop(&mut self) -> Result<(), NetworkError> {
         self.end(&[Signal::TERM, Signal::KILL])
     }
@@ -206,8 +208,9 @@ pub(crate) fn answers(from: IpAddr, listener: SocketAddr, limit: Duration) -> Re
     Ok(false)
 }
 
-/// A directory that only root and dnsmasq's user can enter. That takes an ACL: the user's only group is `nogroup`, and as the owner
-/// it could replace the configuration that root starts it with. Without ACLs, everybody can enter.
+/// Creates a directory that only root and dnsmasq's user can enter. That takes an ACL: the user's only group
+/// is `nogroup`, and as the owner it could replace the configuration that root starts it with. Without ACL
+/// support, everybody can enter.
 fn make_own_dir(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let accounts = fs::read_to_string("/etc/passwd").unwrap_or_default();
@@ -225,8 +228,8 @@ fn make_own_dir(dir: &Path) -> io::Result<()> {
     if user.is_some_and(set) { Ok(()) } else { fs::set_permissions(dir, Permissions::from_mode(0o755)) }
 }
 
-/// Whether an address is another interface's than before: it is leased to the old one for up to an hour, and a new start
-/// forgets that.
+/// Whether an address now belongs to a different interface. dnsmasq keeps it leased to the old one for up to
+/// an hour, unless it is restarted.
 fn has_moved(old: &str, new: &str) -> bool {
     let owner = |line: &str| {
         let mut words = line.split(',').map(str::to_string);

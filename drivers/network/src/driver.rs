@@ -33,12 +33,12 @@ use crate::{
     watch::Watch,
 };
 
-/// So many routers are worked on at once: each waits for programs most of the time.
+/// Number of routers that are processed concurrently. Each mostly waits for programs.
 const AT_ONCE: usize = 4;
 /// The kernel does not report changes of settings, proxy ARP entries and WireGuard's peers, so they are read this often.
 const READ_EVERY: Duration = Duration::from_secs(30);
 
-/// What is looked at while an order is carried out.
+/// State that can be read while the desired state is being applied.
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
     pub(crate) held: Held,
@@ -46,7 +46,7 @@ pub(crate) struct Shared {
     pub(crate) visits: mpsc::Sender<Visit>,
 }
 
-/// Of the last order.
+/// Lookup tables derived from the last desired state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Known {
     namespaces: BTreeMap<NetNumber, Arc<Namespace>>,
@@ -63,7 +63,7 @@ impl Shared {
         self.known().namespaces.get(&router).cloned()
     }
 
-    /// What went through each port whose tap is behind its router.
+    /// Traffic counters of each port whose tap is behind its router.
     pub(crate) fn counters(
         &self,
         is_wanted: impl Fn(&NetNumber) -> bool,
@@ -74,7 +74,7 @@ impl Shared {
             let devices = namespace.run(seen::devices);
             let devices =
                 devices.map_err(|error| NetworkError::namespace(&names::namespace(*router), &error))??;
-            // What a tap receives its guest has sent.
+            // What a tap receives is what its guest has sent.
             counters.extend(devices.into_iter().filter_map(|(name, (sent_bytes, received_bytes))| {
                 Some((*known.taps.get(&name)?, Counters { received_bytes, sent_bytes }))
             }));
@@ -93,9 +93,9 @@ pub(crate) struct Driver {
     transport: Transport,
     routers: BTreeMap<NetNumber, LiveRouter>,
     shared: Shared,
-    /// The router of each port, of the order that was given last.
+    /// The router of each port in the last desired state.
     ports: BTreeMap<ResourceId, NetNumber>,
-    /// Whether nothing was missing once.
+    /// Whether a check has once found all prerequisites present.
     is_equipped: bool,
     /// Changes in the node's own namespace.
     watch: Watch,
@@ -104,7 +104,7 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Takes over what an earlier process left.
+    /// Opens the driver, adopting what an earlier process left.
     pub(crate) fn open(config: Config, shared: Shared) -> Result<Self, NetworkError> {
         scp_host::file::make_private_dir(&config.dir)
             .map_err(|error| NetworkError::file(&config.dir, &error))?;
@@ -112,7 +112,7 @@ impl Driver {
             .map_err(|error| NetworkError::file(&config.run_dir, &error))?;
         let home = Namespace::own().map_err(|error| NetworkError::namespace("of this process", &error))?;
         let (transport, mut routers) = (Transport::new(&config), BTreeMap::new());
-        // None was ever made: the directory is not there.
+        // The directory is missing if no namespace was ever created.
         for entry in std::fs::read_dir(NAMES).into_iter().flatten().flatten() {
             if let Some(number) = entry.file_name().to_str().and_then(names::router_of) {
                 let files = files(&config, &number.0.to_string());
@@ -141,7 +141,8 @@ impl Driver {
     }
 
     pub(crate) fn maintain(&mut self, order: NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
-        // Read first: a change during this round, also the driver's own, causes another full round.
+        // Read the kernel's notifications first, so that any change during this round, even the driver's own,
+        // causes another full round.
         let (news, settled) = (self.watch.news(), self.settled.take());
         let is_idle = settled.as_ref().is_some_and(|(last, at)| *last == order && at.elapsed() < READ_EVERY)
             && !(news.links || news.rules || self.needs_polling(&order));
@@ -185,7 +186,7 @@ impl Driver {
         }
         let (screened, mut failures) = lan::screen(order)?;
         let order = &*screened;
-        // Without these rules no guest gets a way to anywhere.
+        // Without these rules, no guest is connected to anything.
         let protected = self.node.protect(order)?;
         let mut repairs = Vec::new();
         let mut take = |router, done: Result<Vec<String>, NetworkError>| match done {
@@ -237,7 +238,7 @@ impl Driver {
         }
     }
 
-    /// The kernel does not notify routers of what happens to a back end's own tables.
+    /// Prepares the tunnel back end, whose own tables can change without the kernel notifying the routers.
     fn prepare_tunnels(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let done = self.transport.prepare(order);
         if !done.as_ref().is_ok_and(Vec::is_empty) {
@@ -250,7 +251,8 @@ impl Driver {
         self.transport.status()
     }
 
-    /// The order without the floating IPs of shared addresses that a guest of another node holds.
+    /// Returns the desired state without the floating IPs of shared addresses that a guest on another node
+    /// holds.
     fn served<'a>(&self, order: &'a NodeNetwork) -> Cow<'a, NodeNetwork> {
         let mut served = Cow::Borrowed(order);
         for (number, wanted) in order.routers.iter().filter(|(_, router)| !router.shared.is_empty()) {
@@ -263,8 +265,8 @@ impl Driver {
         served
     }
 
-    /// A network that has got a router, or lost it, is in another namespace from now on. Its guests run on, and their taps go
-    /// there.
+    /// Moves the taps of a network that has gained or lost a router to its new namespace. Its guests keep
+    /// running.
     fn hand_over(&mut self, order: &NodeNetwork) -> Result<(), NetworkError> {
         let of_router = |(number, router): (&NetNumber, &Router)| {
             let segments = router.segments.keys().flat_map(|segment| names::segment_links(*segment));
@@ -282,7 +284,8 @@ impl Driver {
         Ok(())
     }
 
-    /// What is wrong with one does not keep the others back; one with a `refused` order stays as it is.
+    /// Applies the desired state of each router. A fault in one router does not hold up the others. A router
+    /// in `refused` stays unchanged.
     fn apply_routers(
         &mut self,
         order: &NodeNetwork,
@@ -310,7 +313,7 @@ impl Driver {
         }
         for (number, order) in &order.routers {
             let router = self.routers.get_mut(number).filter(|_| !refused.contains(number));
-            // Called here: tokio does not know the threads above.
+            // Start the listeners here, because the threads above are outside the Tokio runtime.
             if let Some(Err(error)) = router.map(|router| router.listen(order, &self.shared.visits)) {
                 done.push((*number, Err(error)));
             }
@@ -331,7 +334,8 @@ impl Driver {
         *self.shared.known() = Known { namespaces: namespaces.collect(), taps: taps.collect() };
     }
 
-    /// Wherever it is; the port may be in no order any more.
+    /// Removes a port's tap from whichever namespace it is in. The port may no longer be in the desired
+    /// state.
     pub(crate) fn remove_tap(&mut self, port: ResourceId) -> Result<(), NetworkError> {
         let tap = names::tap(port);
         self.routers.values_mut().for_each(|router| router.forget(&tap));
@@ -342,7 +346,7 @@ impl Driver {
     }
 
     pub(crate) fn missing(&mut self) -> Vec<Missing> {
-        // It may be asked before each order.
+        // Keep this cheap, because it may be called before each change of the desired state.
         if self.is_equipped {
             return missing::find_again();
         }
@@ -352,12 +356,12 @@ impl Driver {
         missing
     }
 
-    /// Another machine announced a floating address at that time.
+    /// Gives up a floating IP that another machine announced at the instant `heard`.
     pub(crate) fn lose(&mut self, address: Ipv4Addr, heard: Instant) -> Result<(), NetworkError> {
         self.node.lose(address, heard)
     }
 
-    /// Of the router that the port is behind.
+    /// The router that the port is behind.
     fn router_of(&mut self, port: ResourceId) -> Result<&mut LiveRouter, NetworkError> {
         let number = self.ports.get(&port).ok_or(NetworkError::UnknownPort { port })?;
         self.routers.get_mut(number).ok_or(NetworkError::UnknownPort { port })
@@ -379,7 +383,7 @@ impl Driver {
     }
 }
 
-/// What is wrong with an order, which would be another for `ip`, `nft` or dnsmasq than it is for us.
+/// Rejects a router configuration that `ip`, `nft` or dnsmasq would interpret differently from us.
 fn check(number: NetNumber, router: &Router) -> Result<(), String> {
     let numbers = router.segments.keys().chain([&number]);
     if let Some(number) = numbers.copied().find(|number| *number > NetNumber::MAX || number.0 == 0) {
@@ -397,12 +401,12 @@ fn check(number: NetNumber, router: &Router) -> Result<(), String> {
     }
 }
 
-/// Of the dnsmasq of a router, or of the node.
+/// The directory for the files of a router's or the node's dnsmasq.
 pub(crate) fn files(config: &Config, of: &str) -> PathBuf {
     config.run_dir.join("dns").join(of)
 }
 
-/// What is left of a router that is no longer ordered while a guest's tap is in it.
+/// An empty configuration, for a router that is no longer desired but still contains a guest's tap.
 fn nothing() -> Router {
     Router { domain: "internal".into(), ..Router::default() }
 }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-/// What an entry is told apart by, and the rest of it, both in the words of the command that makes it:
+/// Maps each entry's key to the rest of it, both in the syntax of the command that creates it:
 /// `10.0.0.12 dev br101`, `lladdr 02:00:00:01:00:12 nud permanent`.
 pub(crate) type Entries = BTreeMap<String, String>;
 
-/// The words that make an entry, and those that take one away.
+/// The command words that add an entry, and those that remove one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Verbs {
     pub(crate) make: &'static str,
@@ -19,12 +19,12 @@ impl Verbs {
     pub(crate) const NEIGHBOUR: Self = Self { make: "neigh replace", remove: "neigh del" };
     pub(crate) const FORWARDING: Self = Self { make: "fdb replace", remove: "fdb del" };
     pub(crate) const ROUTE: Self = Self { make: "route replace", remove: "route del" };
-    /// A rule cannot be replaced; all of it tells it apart.
+    /// A rule cannot be replaced; its entire text is its key.
     pub(crate) const RULE: Self = Self { make: "rule add", remove: "rule del" };
 }
 
-/// What makes `seen` into `wanted`. Old entries go first: an address that moved to another interface would otherwise lose
-/// its new place.
+/// The commands that turn `seen` into `wanted`. Old entries are removed first; otherwise removing one would
+/// delete an address that has just moved to another interface.
 pub(crate) fn changes(verbs: Verbs, wanted: &Entries, seen: &Entries) -> Vec<String> {
     let old = seen.keys().filter(|key| !wanted.contains_key(*key));
     let new = wanted.iter().filter(|(key, rest)| seen.get(*key) != Some(rest));
@@ -32,7 +32,7 @@ pub(crate) fn changes(verbs: Verbs, wanted: &Entries, seen: &Entries) -> Vec<Str
     old.chain(new.map(|(key, rest)| format!("{} {key} {rest}", verbs.make).trim_end().to_string())).collect()
 }
 
-/// The same, told to a person.
+/// The same differences in human-readable form.
 pub(crate) fn differences(what: &str, wanted: &Entries, seen: &Entries) -> Vec<String> {
     let gone =
         wanted.keys().filter(|key| !seen.contains_key(*key)).map(|key| format!("{what} {key} was gone"));

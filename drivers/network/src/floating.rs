@@ -34,36 +34,37 @@ use crate::{
     names::{self, End},
 };
 
-/// Where floating addresses lead, before anything else is asked.
+/// The routing table for floating IPs, which is consulted before all others.
 pub(crate) const TABLE: u32 = 53000;
 const PRIORITY: u32 = 530;
-/// Of the rules by which answers find their uplink.
+/// Priority of the rules that route replies back to their uplink.
 const PRIORITY_BACK: u32 = 531;
-/// So many uplinks have a table.
+/// Maximum number of uplinks with a routing table.
 const UPLINKS_MAX: u32 = 900;
 
-/// Marks the route of the server's own floating address among the kernel's in the table `local`.
+/// Metric that distinguishes the route of the server's own floating IP from the kernel's routes in the table
+/// `local`.
 pub(crate) const LOCAL_METRIC: u32 = 53000;
 
-/// What is ordered of an address.
+/// The desired state of an address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ordered {
     pub(crate) uplink: usize,
-    /// Where it is answered for.
+    /// The interface on which the node answers for the address.
     pub(crate) device: String,
-    /// None: it leads to the server itself. Flattened, as release 0.2 stored it.
+    /// `None` if the address leads to the server itself. Flattened, as release 0.2 stored it.
     #[serde(flatten)]
     behind: Option<Behind>,
 }
 
-/// Where a tenant's address leads.
+/// The destination behind a tenant's floating IP.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Behind {
     router: NetNumber,
     leads_to: LeadsTo,
 }
 
-/// By uplink, the interface that it is on; none: this server has none for it.
+/// The interface of each uplink; `None` if this server has none for it.
 pub(crate) type Devices = Vec<Option<String>>;
 
 pub(crate) fn ordered(order: &NodeNetwork, devices: &Devices) -> BTreeMap<Ipv4Addr, Ordered> {
@@ -85,21 +86,21 @@ pub(crate) fn local_route(address: impl Display) -> String {
     format!("local {address} table local metric {LOCAL_METRIC}")
 }
 
-/// An address that was ordered.
+/// A floating IP that the desired state assigns to this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Claim {
     ordered: Ordered,
-    /// Another machine has it.
+    /// Another machine has the address.
     is_lost: bool,
 }
 
-/// What this node knows of the addresses that it was ordered to answer for.
+/// This node's status for each floating IP that is assigned to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claims(BTreeMap<Ipv4Addr, Claim>);
 
 impl Claims {
-    /// Those to be asked for before they are taken. `held`: what the kernel answers for now; `is_first`: nothing was applied
-    /// since this process began.
+    /// The addresses to probe before they are taken. `held` is what the kernel answers for now; `is_first`
+    /// means that nothing was applied since this process started.
     pub(crate) fn doubtful(
         &self,
         ordered: &BTreeMap<Ipv4Addr, Ordered>,
@@ -113,7 +114,7 @@ impl Claims {
         ordered.iter().filter(is_doubtful).map(|(address, _)| *address).collect()
     }
 
-    /// Takes the order over; `lost`: those of the doubtful that somebody else answers for.
+    /// Adopts the assigned addresses. `lost` holds the probed addresses that another machine answers for.
     pub(crate) fn renew(&mut self, ordered: &BTreeMap<Ipv4Addr, Ordered>, lost: &BTreeSet<Ipv4Addr>) {
         let claim = |(address, ordered): (&Ipv4Addr, &Ordered)| {
             (*address, Claim { ordered: ordered.clone(), is_lost: lost.contains(address) })
@@ -121,26 +122,26 @@ impl Claims {
         self.0 = ordered.iter().map(claim).collect();
     }
 
-    /// Another machine has it.
+    /// Records that another machine has the address.
     pub(crate) fn lose(&mut self, address: Ipv4Addr) {
         if let Some(claim) = self.0.get_mut(&address) {
             claim.is_lost = true;
         }
     }
 
-    /// All that were ordered, lost or not.
+    /// Returns all assigned addresses, including those lost to another machine.
     pub(crate) fn known(&self) -> BTreeSet<Ipv4Addr> {
         self.0.keys().copied().collect()
     }
 
-    /// What the node is to answer for.
+    /// The addresses that the node must answer for.
     pub(crate) fn answered(&self) -> impl Iterator<Item = (Ipv4Addr, &Ordered)> {
         let ours = self.0.iter().filter(|(_, claim)| !claim.is_lost);
         ours.map(|(address, claim)| (*address, &claim.ordered))
     }
 }
 
-/// What the node's own namespace has for them.
+/// The routes, rules and proxy ARP entries that the node's own namespace needs for floating IPs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Ways {
     pub(crate) routes: Entries,
@@ -151,7 +152,7 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// `kept`: the server's own address, which has moved and is still delivered here.
+    /// `kept` is the server's own floating IP if it has moved and is still delivered here.
     pub(crate) fn of(
         claims: &Claims,
         kept: Option<&OwnFloating>,
@@ -194,7 +195,7 @@ impl Ways {
             let range = range.trim_end_matches("/32");
             ways.routes.insert(format!("{range} table {table}"), format!("dev {device} scope link"));
             if let Some(gateway) = uplink.gateway {
-                // Its own address may be the only one that the server has there.
+                // The server's own address may be the only one that it has in that network.
                 ways.routes
                     .insert(format!("default table {table}"), format!("via {gateway} dev {device} onlink"));
             }
@@ -207,12 +208,12 @@ fn table(uplink: usize) -> u32 {
     TABLE + 1 + u32::try_from(uplink).unwrap_or(u32::MAX).min(UPLINKS_MAX)
 }
 
-/// Whether a table of routes is one of ours.
+/// Whether a routing table belongs to this driver.
 pub(crate) fn is_ours(table: u32) -> bool {
     (TABLE..=TABLE + 1 + UPLINKS_MAX).contains(&table)
 }
 
-/// Whether a rule has one of our priorities.
+/// Whether a routing rule has one of this driver's priorities.
 pub(crate) fn is_our_rule(priority: u32) -> bool {
     [PRIORITY, PRIORITY_BACK].contains(&priority)
 }

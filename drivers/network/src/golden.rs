@@ -35,7 +35,7 @@ fn name(text: &str) -> Name {
     Name::new(text).expect(text)
 }
 
-/// A database's address. One that is reached from outside is so from the office alone.
+/// A sample service at a database's address. External access, if any, is allowed from the office only.
 fn service(address: &str) -> Service {
     let office = "192.168.1.0/24".parse().expect("a range");
     Service {
@@ -46,7 +46,7 @@ fn service(address: &str) -> Service {
     }
 }
 
-/// A shop: a web server here, its database on another node.
+/// A sample router of a shop, with a web server on this node and its database on another.
 pub(crate) fn shop() -> Router {
     let subnet = |range: &str, gateway: &str| {
         Subnet::new(range.parse().expect(range), gateway.parse().expect(gateway))
@@ -155,7 +155,7 @@ fn the_forwarding_entry_of_an_arriving_guest_is_moved_and_not_deleted() {
     assert_eq!(entries(&gone, &before), [format!("fdb del 02:00:00:00:00:05 dev {tunnel} master")]);
 }
 
-/// Only what the shop's router has on a node from which its ports are not forwarded, beside what it has anyway.
+/// Checks only the extra configuration that the shop's router has on a node that does not forward its ports.
 #[test]
 fn answers_go_back_through_the_entrance_as_reviewed() {
     let router = shop();

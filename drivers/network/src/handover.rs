@@ -25,13 +25,14 @@ use crate::{
     names, tools,
 };
 
-/// The router gives the connections of a replaced process the same time.
+/// How long open connections are kept after a move. The router gives the connections of a replaced process
+/// the same time.
 const KEEP_TIME: Duration = Duration::from_secs(600);
 /// Two healthy servers learn of a move within this time of each other.
 const SKEW: Duration = Duration::from_secs(5);
-/// A kernel answers ARP at once, and this delay is part of every failover.
+/// Timeout for an ARP reply. A kernel replies immediately, and this delay is part of every failover.
 const ANSWER_TIME: Duration = Duration::from_millis(50);
-/// Further connections go to the former holder as a whole.
+/// Maximum number of connections listed individually. Further ones are all forwarded to the former holder.
 const CONNECTIONS_MAX: usize = 1 << 20;
 const FORMER_TABLE: &str = "netdev scp_former";
 const SUCCESSOR_TABLE: &str = "netdev scp_successor";
@@ -85,8 +86,8 @@ impl Handover {
         }
     }
 
-    /// Follows the desired state. The caller removes the route of an address that is no longer [`Self::kept`], and then calls
-    /// [`Self::answer_again`]. Returns whether that is due.
+    /// Updates the handover from the desired state. Returns whether the caller must remove the route of an
+    /// address that is no longer [`Self::kept`], and then call [`Self::answer_again`].
     pub(crate) fn follow(&mut self, own: Option<Ipv4Addr>, has_moved: impl Fn(Ipv4Addr) -> bool) -> bool {
         let Some(former) = &mut self.former else { return false };
         let address = former.own.address;
@@ -95,13 +96,13 @@ impl Handover {
         self.former.take_if(|_| is_over).is_some()
     }
 
-    /// Removes the ARP filter, also one of an earlier process.
+    /// Removes the ARP filter, including one that an earlier process left.
     pub(crate) fn answer_again(&mut self) {
         self.former = None;
         remove(FORMER_TABLE);
     }
 
-    /// To be called before the address is delivered here and announced.
+    /// Prepares to take over an address. Call it before the address is delivered here and announced.
     pub(crate) fn take_over(&mut self, address: Ipv4Addr, device: &str, speaker: Speaker) {
         self.stop_forwarding();
         let start = || {
@@ -128,7 +129,7 @@ impl Handover {
         };
         let answers_probes =
             || (0..3).any(|_| answers(Speaker { address: Ipv4Addr::UNSPECIFIED, ..speaker }));
-        // A speaker without an address can only probe.
+        // Skip this check if the interface has no address, because it can then send only ARP probes.
         let still_claims = || checked.is_none() && !speaker.address.is_unspecified() && answers(speaker);
         if since.elapsed() >= KEEP_TIME || !answers_probes() || still_claims() {
             self.stop_forwarding();
@@ -146,7 +147,8 @@ fn load(table: &str, body: &str) -> Result<(), NetworkError> {
     tools::run("nft", &["-f", "-"], &text).map(drop)
 }
 
-/// Fails on a kernel without this family of tables, where there is nothing to remove.
+/// Removes an nftables table. Errors are ignored: a kernel without this family of tables has nothing to
+/// remove.
 fn remove(table: &str) {
     if let Err(error) =
         tools::run("nft", &["-f", "-"], &format!("table {table} {{}}\ndelete table {table}\n"))
@@ -155,7 +157,7 @@ fn remove(table: &str) {
     }
 }
 
-/// `is_offered`: no successor has announced the address yet.
+/// Builds the former holder's rules. `is_offered` means that no successor has announced the address yet.
 fn former_rules(address: Ipv4Addr, device: &str, is_offered: bool) -> String {
     let offer = format!("elements = {{ {address} timeout {}s }};", SKEW.as_secs());
     let offer = if is_offered { offer.as_str() } else { "" };
@@ -170,8 +172,8 @@ fn former_rules(address: Ipv4Addr, device: &str, is_offered: bool) -> String {
     )
 }
 
-/// The TTL counts the hops along former holders, and ends a circle of them. The timeout ends the forwarding even if this
-/// process does not.
+/// Builds the successor's rules. The TTL counts the hops along former holders, and breaks a loop of them. The
+/// timeout ends the forwarding even if this process does not.
 fn successor_rules(forwarding: &Forwarding, device: &str, clients: &[(SocketAddr, u16)]) -> String {
     let Forwarding { speaker, address, to, .. } = forwarding;
     let (from, to, seconds) = (names::mac(speaker.mac), names::mac(*to), KEEP_TIME.as_secs());
@@ -199,7 +201,8 @@ fn successor_rules(forwarding: &Forwarding, device: &str, clients: &[(SocketAddr
     )
 }
 
-/// The clients that are connected at the address here, each with the local port, because this server held it a moment ago.
+/// The clients that are still connected to the address on this server, which held it a moment ago, each with
+/// the local port.
 fn clients(address: Ipv4Addr) -> Result<Vec<(SocketAddr, u16)>, NetworkError> {
     let listing = tools::run("ss", &["--no-header", "--tcp", "--numeric", "src", &address.to_string()], "")?;
     let connection = |line: &str| {

@@ -53,7 +53,7 @@ impl Lans {
         Self { record: config.run_dir.join("promiscuous"), loaded: None }
     }
 
-    /// Connects the links of bridged routers to their uplinks, and returns what somebody else had changed.
+    /// Connects the links of bridged routers to their uplinks, and returns what another program had changed.
     pub(crate) fn connect(&mut self, order: &NodeNetwork, own: IpAddr) -> Result<Vec<String>, NetworkError> {
         if !is_bridging(order) && !self.record.exists() {
             return Ok(vec![]);
@@ -66,9 +66,9 @@ impl Lans {
             let Some(lan) = &router.lan else { continue };
             match (row(&names::lan_link(*number)), found.device(lan.uplink).and_then(row)) {
                 (Some(link), Some(uplink)) => attachments.push(Attachment { link, uplink, router }),
-                // Its router has failed, and reports why.
+                // The network's router has failed, and reports why.
                 (None, Some(_)) => {}
-                // Its VLAN was refused, and the node's side reports why.
+                // The network's VLAN was refused, and the node's side reports why.
                 (_, None) if found.device(lan.uplink).is_some() => {}
                 (_, None) => missing = order.uplinks.get(lan.uplink),
             }
@@ -97,7 +97,7 @@ impl Lans {
         }
     }
 
-    /// An interface that was promiscuous before stays so.
+    /// Makes the uplinks promiscuous as needed. An interface that was promiscuous before stays so.
     fn set_promiscuous(&self, attachments: &[Attachment<'_>], rows: &[LinkRow]) -> Result<(), NetworkError> {
         let recorded = fs::read_to_string(&self.record).ok();
         let before: BTreeSet<&str> = recorded.iter().flat_map(|text| text.lines()).collect();
@@ -120,7 +120,7 @@ impl Lans {
         tools::batch("ip", &new.into_iter().map(|row| set(row, "on")).collect::<Vec<_>>())
     }
 
-    /// Replaces the rules in one step, if they differ. Returns whether somebody else had changed them.
+    /// Replaces the rules atomically, if they differ. Returns whether another program had changed them.
     fn load(&mut self, wanted: String) -> Result<bool, NetworkError> {
         let list = || tools::run("nft", &["-s", "list", "table", "netdev", "scp"], "").unwrap_or_default();
         let same = self.loaded.take().filter(|(text, _)| *text == wanted);
@@ -176,7 +176,7 @@ fn addresses(port: &LocalPort) -> impl Iterator<Item = IpAddr> {
     port.addresses.iter().copied().chain(pairs).filter(IpAddr::is_ipv4)
 }
 
-/// The rule with a set of these items in place of `{}`; none without items.
+/// Returns the rule with a set of these items in place of `{}`, or `None` if there are no items.
 fn with_set(rule: &str, items: impl Iterator<Item = String>) -> Option<String> {
     let items: Vec<_> = items.collect::<BTreeSet<_>>().into_iter().collect();
     (!items.is_empty()).then(|| rule.replace("{}", &format!("{{ {} }}", items.join(", "))))
@@ -211,7 +211,7 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
         };
         let jump = format!("jump to_guests_{index}");
         lines.extend([hook("egress"), jump.clone(), hook("ingress")]);
-        // The egress hook has distributed what this node's guests send.
+        // Skip frames from this node's guests, because the egress hook has already distributed them.
         lines.extend(with_set("ether saddr {} accept", attachments.iter().flat_map(|it| macs(it))));
         lines.extend([jump, "}".into()]);
         lines.extend(attachments.iter().map(|it| it.link.name()).map(|link| {
@@ -222,8 +222,9 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
     lines.join("\n") + "\n}\n"
 }
 
-/// The order with those bridged ports disabled that would take the place of a server or a gateway, and an error for each.
-/// The state knows no MACs of these, and a server may get an address after it was granted to a project.
+/// Disables the bridged ports that would take the address of a server or a gateway. Returns the resulting
+/// desired state, and an error for each such port. The state does not know those machines' MACs, and a server
+/// may get an address after it was granted to a project.
 pub(crate) fn screen(order: &NodeNetwork) -> Result<(Cow<'_, NodeNetwork>, Vec<NetworkError>), NetworkError> {
     if !is_bridging(order) {
         return Ok((Cow::Borrowed(order), vec![]));

@@ -133,23 +133,23 @@ pub use ovs::{Ovs, OvsOptions};
 pub use probes::{Blocked, PROBE_INTERVAL, ProbeRound, Probed};
 pub use transport::TunnelStatus;
 
-/// Where the driver works.
+/// The driver's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// What has to outlast the server's next start.
+    /// Directory for data that has to survive a reboot.
     pub dir: PathBuf,
-    /// Gone with the server, as its networks are.
+    /// Runtime directory. Like the networks, it does not survive a reboot.
     pub run_dir: PathBuf,
-    /// Of this node, among the members.
+    /// This node's address among the members.
     pub own_address: IpAddr,
     /// Selects Open vSwitch as the tunnel layer, instead of the kernel's VXLAN devices.
     pub ovs: Option<OvsOptions>,
 }
 
-/// Something that somebody else had changed and that is as ordered again.
+/// A change by another program that has been reverted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
-    /// None: the node's own side.
+    /// `None` for the node's own side.
     pub router: Option<NetNumber>,
     pub what: String,
 }
@@ -163,14 +163,14 @@ impl fmt::Display for Repair {
     }
 }
 
-/// What went through a port, as its guest counts it.
+/// Traffic through a port, from its guest's point of view.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     pub received_bytes: u64,
     pub sent_bytes: u64,
 }
 
-/// Why something was not carried out. All but [`Self::Order`] may be better at the next try.
+/// Why a desired state was not applied. All variants except [`Self::Order`] may succeed on a retry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NetworkError {
     #[error("`{program}`: {why}")]

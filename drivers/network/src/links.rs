@@ -18,54 +18,54 @@ use crate::{
     tunnel::{Destinations, FLOOD, Remote, Tunnel, Tunnels},
 };
 
-/// The gateway's, the same on every node as its hardware address.
+/// The gateway's link-local address. Like its MAC, it is the same on every node.
 pub(crate) const GATEWAY_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
-/// Of what guests answer to those who came by another node.
+/// Mark on guests' replies to clients that came in through another node.
 pub(crate) const ENTRANCE_MARK: &str = "0x1";
-/// Where that is sent.
+/// Routing table for the replies that have that mark.
 pub(crate) const ENTRANCE_TABLE: u32 = 53000;
 pub(crate) const ENTRANCE_PRIORITY: u32 = 530;
 /// The metric by which static routes are recognised.
 pub(crate) const STATIC_METRIC: u32 = 530;
 
-/// What a link is, as far as it cannot be changed.
+/// The immutable properties of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
     Bridge,
     Tunnel(Tunnel),
-    /// An end of a transit link: the other end goes with it.
+    /// One end of a transit link. Deleting it also deletes the other end.
     Transit {
         router: NetNumber,
         end: End,
     },
-    /// The router's end of the veth pair that leads to a LAN: the node's end goes with it.
+    /// The router's end of the veth pair that leads to a LAN. Deleting it also deletes the node's end.
     Lan(NetNumber),
-    /// A guest's tap, or the end of a veth that plays one.
+    /// A guest's tap, or the end of a veth that acts as one.
     Port,
-    /// Of another interface.
+    /// A VLAN of another interface.
     Vlan {
         id: u16,
         on: String,
     },
-    /// Made by somebody else.
+    /// A link that another program created.
     Foreign,
 }
 
-/// A link. Where nothing is wanted of a property, it is left out of what is seen too.
+/// A network link. Properties that the desired state leaves open are also omitted from the observed state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) kind: Kind,
     pub(crate) address: Option<Mac>,
     pub(crate) mtu: Option<u32>,
     pub(crate) is_up: bool,
-    /// Of a bridge: packets between its ports go through the rules for what is forwarded, and the state of their
-    /// connections is kept.
+    /// For a bridge: packets between its ports pass the forwarding rules, and their connections are tracked.
     pub(crate) is_filtered: bool,
     pub(crate) place: Option<BridgePort>,
 }
 
-/// A link's place in a bridge. Nothing is learned there, and only a port with any MAC gets frames for unknown addresses.
+/// A link's membership in a bridge. MAC learning is off, and only a port that allows any MAC gets frames for
+/// unknown addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BridgePort {
     pub(crate) bridge: String,
@@ -75,7 +75,7 @@ pub(crate) struct BridgePort {
     pub(crate) neigh_suppress: bool,
 }
 
-/// All that is in a namespace and ours.
+/// Everything in a namespace that this driver manages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Links {
     pub(crate) links: BTreeMap<String, Link>,
@@ -85,42 +85,42 @@ pub(crate) struct Links {
     pub(crate) destinations: Destinations,
     pub(crate) routes: Entries,
     pub(crate) rules: Entries,
-    /// Taps that nobody has open. Of what is seen only.
+    /// Taps that no process has open. Set only for observed links.
     pub(crate) abandoned: BTreeSet<String>,
 }
 
-/// What is to be done, in this order.
+/// The commands to run, in field order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Steps {
-    /// `ip` in the namespace itself.
+    /// `ip` commands that remove things, run in the namespace itself.
     pub(crate) remove: Vec<String>,
     pub(crate) old_tunnels: Vec<String>,
     pub(crate) new_tunnels: Tunnels,
-    /// `ip` in the node's.
+    /// `ip` commands in the node's namespace.
     pub(crate) outside: Vec<String>,
-    /// `ip` in the namespace itself, once more.
+    /// A further batch of `ip` commands, run in the namespace itself.
     pub(crate) ip: Vec<String>,
-    /// `bridge` there.
+    /// `bridge` commands in the same namespace.
     pub(crate) bridge: Vec<String>,
-    /// Where tunnels are to send frames, and where they do before that.
+    /// The tunnels' desired and current destinations for frames.
     pub(crate) destinations: Destinations,
     pub(crate) old_destinations: Destinations,
 }
 
-/// Where a router is.
+/// A router's environment on this node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RouterContext<'a> {
     pub(crate) router: NetNumber,
-    /// Address of its node among the members.
+    /// The mesh address of the router's node.
     pub(crate) node: IpAddr,
-    /// What fits the tunnels.
+    /// The MTU that fits the tunnels.
     pub(crate) mtu: u32,
-    /// Those that are in its namespace, of whichever port.
+    /// All taps in the router's namespace, of any port.
     pub(crate) taps: &'a BTreeSet<String>,
 }
 
 impl Links {
-    /// A router on this node.
+    /// Builds the desired links of a router on this node.
     pub(crate) fn of_router(place: &RouterContext<'_>, router: &Router) -> Self {
         let mut wanted = Self::default();
         wanted.links.insert(names::OUTSIDE.into(), transit(place.router, End::Router));
@@ -153,18 +153,19 @@ impl Links {
                 wanted.add_remote(*number, port);
             }
         }
-        // Any of its segments will do: the other node has them all.
+        // The tunnel of any segment will do, because the other node has all of them.
         if let (Some(entrance), Some((number, _))) = (&router.entrance, router.segments.first_key_value()) {
             wanted.answer_through(entrance.node, &names::tunnel(*number));
         }
         for (name, link) in &mut wanted.links {
-            // A bridge would drop the larger frames of a guest that ignores the announced MTU, and tell nobody.
+            // Give inner links the full Ethernet MTU, or a bridge would silently drop the larger frames of a
+            // guest that ignores the announced MTU.
             link.mtu = Some(if name == names::OUTSIDE { place.mtu } else { ETHERNET_MTU });
         }
         wanted
     }
 
-    /// The address of one end of a transit link, and where the other is.
+    /// Adds the address of one end of a transit link, and the route to the other end.
     pub(crate) fn connect_transit(&mut self, router: NetNumber, end: End, device: &str) {
         let other = match end {
             End::Node => End::Router,
@@ -177,7 +178,8 @@ impl Links {
     }
 
     fn address(&mut self, address: IpAddr, prefix: u8, device: &str) {
-        // The same address is on every node, and no two of them see each other.
+        // Skip duplicate address detection: every node has the same address, and no two of them see each
+        // other.
         let detection = if address.is_ipv6() { "nodad" } else { "" };
         self.addresses.insert(format!("{address}/{prefix} dev {device}"), detection.into());
     }
@@ -204,7 +206,8 @@ impl Links {
         self.links.insert(bridge, bridge_link);
     }
 
-    /// The router takes no address of the LAN: it serves its guests at the address of the metadata service.
+    /// Adds a bridged segment. The router takes no address of the LAN, and serves its guests at the address
+    /// of the metadata service.
     fn add_bridged(&mut self, router: NetNumber, number: NetNumber, segment: &Segment) {
         let bridge = names::bridge(number);
         self.address(IpAddr::V4(names::METADATA), 32, &bridge);
@@ -219,8 +222,8 @@ impl Links {
         self.links.insert(bridge, Link { is_filtered: true, ..link(Kind::Bridge, Some(names::GATEWAY_MAC)) });
     }
 
-    /// Sends a segment's broadcasts to the router's other nodes. The bridge must not answer ARP from its cache then: it would
-    /// name a former holder of a shared address, and swallow the new one's announcement.
+    /// Sends a segment's broadcasts to the router's other nodes. The bridge must then not answer ARP from its
+    /// cache: it would name the former holder of a shared address, and swallow the new holder's announcement.
     fn flood(&mut self, segment: NetNumber, router: &Router) {
         let tunnel = names::tunnel(segment);
         let nodes = router.segments.values().flat_map(|it| &it.elsewhere).map(|port| port.node);
@@ -231,10 +234,10 @@ impl Links {
         }
     }
 
-    /// Its guest says itself where its addresses are, and the rules see to it that nobody else does.
+    /// The guest announces its addresses itself, and the rules ensure that no other guest does.
     fn add_port(&mut self, segment: NetNumber, local: &LocalPort, taps: &BTreeSet<String>) {
         let (bridge, tap) = (names::bridge(segment), names::tap(local.id));
-        // Its guest may not have been started yet.
+        // The port's guest may not have been started yet.
         if taps.contains(&tap) {
             for mac in local.filter.pairs.iter().map(|(_, mac)| *mac).chain([local.mac]) {
                 self.forwarding.insert(format!("{} dev {tap} master", names::mac(mac)), "static".into());
@@ -253,8 +256,8 @@ impl Links {
         self.destinations.insert((Remote { link: tunnel, mac }, remote.node));
     }
 
-    /// Sends what is marked to the router on another node. That one has the same hardware address as the one here, so it is
-    /// spoken to past the bridge, which would keep it to itself.
+    /// Routes marked packets to the router on another node. That router has the same MAC as the local one, so
+    /// the packets bypass the bridge, which would deliver them locally.
     fn answer_through(&mut self, node: IpAddr, tunnel: &str) {
         let (router, mac) = (names::ENTRANCE, names::GATEWAY_MAC);
         self.neighbour(IpAddr::V4(router), mac, tunnel);
@@ -265,7 +268,7 @@ impl Links {
         self.rules.insert(rule, String::new());
     }
 
-    /// What makes `seen` into this.
+    /// The steps that turn `seen` into these links.
     pub(crate) fn steps_from(&self, seen: &Self) -> Steps {
         let mut steps = Steps::default();
         let is_wanted =
@@ -277,7 +280,7 @@ impl Links {
                 seen.to_mut().forget(name);
             }
         }
-        // Bridges before what is put into them.
+        // Create bridges before their ports.
         let in_order =
             |has_place: bool| self.links.iter().filter(move |(_, l)| l.place.is_some() == has_place);
         for (name, link) in in_order(false).chain(in_order(true)) {
@@ -287,7 +290,8 @@ impl Links {
             }
             if there != Some(link) {
                 if matches!(link.kind, Kind::Transit { .. }) {
-                    // Only IPv4 goes outside. Within one request the kernel applies `up` first, and can generate an address.
+                    // Disable IPv6 address generation, because only IPv4 goes outside. This needs its own
+                    // command: within one request the kernel applies `up` first, and can generate an address.
                     steps.ip.push(format!("link set dev {name} addrgenmode none"));
                 }
                 steps.ip.push(link.setting(name));
@@ -330,18 +334,18 @@ impl Links {
         Some((mac, &self.links.get(link)?.place.as_ref()?.bridge))
     }
 
-    /// Every tap, of whichever port.
+    /// Returns the names of all taps.
     pub(crate) fn ports(&self) -> BTreeSet<String> {
         let ports = self.links.iter().filter(|(_, link)| link.kind == Kind::Port);
         ports.map(|(name, _)| name.clone()).collect()
     }
 
-    /// A tap came, and is nowhere yet.
+    /// Records a new tap that is not yet in a bridge.
     pub(crate) fn add_tap(&mut self, name: &str) {
         self.links.insert(name.into(), link(Kind::Port, None));
     }
 
-    /// With the taps that are there and not wanted: they were taken out of their bridges.
+    /// Adds the taps that exist but are not wanted, which were taken out of their bridges.
     pub(crate) fn beside_ports_of(mut self, seen: &Self) -> Self {
         for name in seen.ports().difference(&seen.abandoned) {
             self.links.entry(name.clone()).or_insert_with(|| link(Kind::Port, None));
@@ -349,7 +353,7 @@ impl Links {
         self
     }
 
-    /// Without the links that the other has not.
+    /// Drops the links that `other` does not have.
     pub(crate) fn only(mut self, other: &Self) -> Self {
         let gone: Vec<_> =
             self.links.keys().filter(|name| !other.links.contains_key(*name)).cloned().collect();
@@ -357,7 +361,7 @@ impl Links {
         self
     }
 
-    /// A link went, and all that hung on it.
+    /// Forgets a deleted link and all entries that depended on it.
     pub(crate) fn forget(&mut self, name: &str) {
         self.links.remove(name);
         let tables = [&mut self.addresses, &mut self.neighbours, &mut self.forwarding];
@@ -368,14 +372,14 @@ impl Links {
         self.routes.retain(|_, rest| !rest.split(' ').any(|word| word == name));
     }
 
-    /// What somebody else did to this, in words.
+    /// Describes the changes that another program made to these links.
     pub(crate) fn differences(mut self, seen: &Self) -> Vec<String> {
-        // Guests take their taps along when they end.
+        // A guest's taps disappear when it exits.
         for tap in self.ports().difference(&seen.ports()) {
             self.forget(tap);
         }
         let mut found = Vec::new();
-        // Of a tap that is in no order it is only known that it is there.
+        // Do not compare a tap that is not in the desired state, because only its existence is known.
         let is_ours = |link: &Link| link.kind != Kind::Port || link.place.is_some();
         for (name, link) in self.links.iter().filter(|(_, link)| is_ours(link)) {
             match seen.links.get(name) {
@@ -406,8 +410,8 @@ impl Links {
     }
 }
 
-/// An end of a transit link. It is to be as narrow as the networks behind it: of too large a packet the node tells, whose
-/// address its sender can reach.
+/// Describes one end of a transit link. Its MTU must match the networks behind it, so that it is the node
+/// that reports an oversized packet, from an address that the sender can reach.
 pub(crate) fn transit(router: NetNumber, end: End) -> Link {
     link(Kind::Transit { router, end }, Some(names::transit_mac(router, end)))
 }
@@ -425,11 +429,11 @@ fn port(place: BridgePort) -> Link {
 }
 
 impl Link {
-    /// Says whether it takes a step.
+    /// Adds the step that removes the link, and returns whether one is needed.
     fn remove(&self, name: &str, is_abandoned: bool, steps: &mut Steps) -> bool {
         match &self.kind {
             Kind::Tunnel(_) => steps.old_tunnels.push(name.into()),
-            // A guest has it open: it stays, and nobody hears it.
+            // A guest has the tap open, so it stays, disconnected.
             Kind::Port if !is_abandoned && self.place.is_none() => return false,
             Kind::Port if !is_abandoned => steps.remove.push(format!("link set dev {name} nomaster")),
             Kind::Port | Kind::Bridge | Kind::Transit { .. } | Kind::Lan(_) | Kind::Vlan { .. } => {
@@ -457,7 +461,7 @@ impl Link {
             Kind::Vlan { id, on } => {
                 steps.ip.push(format!("link add link {on} name {name} type vlan id {id}"))
             }
-            // The other end is made with the router's; the rest by others.
+            // The node's end is created with the router's end. The other kinds are created elsewhere.
             Kind::Transit { end: End::Node, .. } | Kind::Port | Kind::Foreign => {}
         }
     }

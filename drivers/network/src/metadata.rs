@@ -18,13 +18,15 @@ use tokio::{
 
 use crate::{NetworkError, names::METADATA};
 
-/// A guest that asks, and who it is.
+/// A guest's connection, and the guest's identity.
 pub(crate) type Visit = (TcpStream, ResourceId, VmId);
 
-/// So many wait to be answered; more wait in the kernel. A node has some dozens of guests that start at once.
+/// Maximum number of queued connections; more wait in the kernel. A node has some dozens of guests that start
+/// at once.
 pub(crate) const VISITS_MAX: usize = 64;
 
-/// Long enough for a file to be closed elsewhere, too short for a guest to notice.
+/// Pause after a failed accept: long enough for a file to be closed elsewhere, and too short for a guest to
+/// notice.
 const PAUSE: Duration = Duration::from_millis(10);
 
 type Guests = Arc<Mutex<BTreeMap<IpAddr, (ResourceId, VmId)>>>;
@@ -42,7 +44,7 @@ impl Drop for Listener {
     }
 }
 
-/// In the network namespace of the calling thread, which has the address.
+/// Listens in the calling thread's network namespace, which has the address.
 pub(crate) fn listen() -> Result<TcpListener, NetworkError> {
     let listening = TcpListener::bind((METADATA, 80)).and_then(|listener| {
         listener.set_nonblocking(true)?;
@@ -52,14 +54,15 @@ pub(crate) fn listen() -> Result<TcpListener, NetworkError> {
 }
 
 impl Listener {
-    /// Called where tokio runs.
+    /// Must be called within the tokio runtime.
     pub(crate) fn start(listener: TcpListener, visits: mpsc::Sender<Visit>) -> Self {
         let guests = Guests::default();
         let task: JoinHandle<()> = tokio::spawn(accept(listener, guests.clone(), visits));
         Self { guests, task: task.abort_handle() }
     }
 
-    /// Whose addresses are whose from now on. Application instances are left out: their connections are closed unanswered.
+    /// Updates which guest owns each address. Application instances are left out: their connections are
+    /// closed unanswered.
     pub(crate) fn know(&self, router: &Router) {
         let ports = router.segments.values().flat_map(|segment| &segment.here);
         let guests = ports.flat_map(|port| {
@@ -78,7 +81,7 @@ async fn accept(listener: TcpListener, guests: Guests, visits: mpsc::Sender<Visi
         let (stream, from) = match listener.accept().await {
             Ok(visit) => visit,
             Err(error) => {
-                // One that left early; or no more files can be open, and a pause helps.
+                // The guest disconnected early, or file descriptors ran out, in which case a pause helps.
                 tracing::debug!(%error, "a guest that asked for metadata was not heard");
                 tokio::time::sleep(PAUSE).await;
                 continue;
@@ -88,7 +91,7 @@ async fn accept(listener: TcpListener, guests: Guests, visits: mpsc::Sender<Visi
         if let Some((port, vm)) = guest
             && visits.send((stream, port, vm)).await.is_err()
         {
-            // Nobody answers any more.
+            // Stop, because the receiver of the requests is gone.
             return;
         }
     }

@@ -4,14 +4,14 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use crate::{Config, dns, tools};
 
-/// Something that the node needs and has not, and the command that fixes it.
+/// A prerequisite that the node lacks, and the command that installs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing {
     pub what: String,
     pub command: String,
 }
 
-/// Programs, and Debian's packages that have them.
+/// Required programs, with the Debian packages that provide them.
 const PROGRAMS: [(&str, &str, &[&str]); 7] = [
     ("ip", "iproute2", &["-V"]),
     ("bridge", "iproute2", &["-V"]),
@@ -22,7 +22,7 @@ const PROGRAMS: [(&str, &str, &[&str]); 7] = [
     ("unshare", "util-linux", &["--version"]),
 ];
 
-/// Parts of the kernel, and what works with them only.
+/// Required kernel features, each with a command that works only if it is present.
 const PARTS: [(&str, &[&str], &str); 5] = [
     ("bridge", &["ip", "link", "add", "type", "bridge"], ""),
     ("vxlan", &["ip", "link", "add", "type", "vxlan", "id", "1", "dstport", "4789"], ""),
@@ -39,7 +39,8 @@ const PARTS: [(&str, &[&str], &str); 5] = [
     ),
 ];
 
-/// Without it, packets between guests of one bridge would pass by the rules. Nothing loads it by itself.
+/// Whether the kernel's bridge filter is loaded. Without it, packets between guests of one bridge would
+/// bypass the rules. Nothing loads it automatically.
 pub(crate) fn has_bridge_filter() -> bool {
     Path::new("/proc/sys/net/bridge/bridge-nf-call-iptables").exists()
 }
@@ -57,7 +58,7 @@ pub(crate) fn module(name: &str) -> Missing {
     Missing { what: format!("kernel module {name}"), command }
 }
 
-/// Of a node that had everything: what may have gone since and costs nothing to see.
+/// Repeats the cheap checks on a node that once had all prerequisites, in case one has been removed.
 pub(crate) fn find_again() -> Vec<Missing> {
     if has_bridge_filter() { vec![] } else { vec![bridge_filter()] }
 }
@@ -69,7 +70,7 @@ pub(crate) fn find(config: &Config) -> Vec<Missing> {
             missing.push(program(name, package));
         }
     }
-    // The rest is tried with them.
+    // The remaining checks need these programs.
     if !missing.is_empty() {
         return missing;
     }

@@ -26,26 +26,27 @@ use sha2::{Digest, Sha256};
 
 pub(crate) use scp_model::network::node::GATEWAY_MAC;
 
-/// Where guests ask for what they are to be (the address that all clouds use).
+/// The address of the metadata service, which all clouds use.
 pub(crate) const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
-/// Whom answers to forwarded ports are sent to where another node forwards them: its router. The address is in no packet.
+/// The next hop for replies to forwarded ports when another node forwards them: that node's router. The
+/// address appears in no packet.
 pub(crate) const ENTRANCE: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 253);
 
-/// All transit links.
+/// The address range of all transit links.
 pub(crate) const TRANSIT: &str = "100.64.0.0/10";
-/// So many addresses has each of them.
+/// Number of addresses of each transit link.
 const TRANSIT_SIZE: u32 = 8;
 
-/// How names of all nodes' ends of transit links begin.
+/// Name prefix of the node's ends of transit links.
 pub(crate) const TRANSIT_PREFIX: &str = "scpr";
-/// How names of VLANs begin that this driver made.
+/// Name prefix of the VLANs that this driver creates.
 pub(crate) const VLAN_PREFIX: &str = "scpv";
-/// How names of segments' ports in Open vSwitch begin.
+/// Name prefix of segments' ports in Open vSwitch.
 pub(crate) const OVS_PORT_PREFIX: &str = "scpt";
 /// The node's WireGuard device.
 pub(crate) const WIREGUARD: &str = "scpwg";
-/// How names of all taps begin.
+/// Name prefix of taps.
 pub(crate) const PORT_PREFIX: &str = "p-";
 const ROUTER_PREFIX: &str = NetNumber::NAMESPACE_PREFIX;
 
@@ -55,7 +56,7 @@ pub(crate) const OUTSIDE: &str = "ext";
 /// A bridged router's end of its link to the LAN.
 pub(crate) const LAN: &str = "lan";
 
-/// The node's end of that link.
+/// Name of the node's end of a bridged router's link to the LAN.
 pub(crate) fn lan_link(router: NetNumber) -> String {
     format!("scpl{}", router.0)
 }
@@ -80,7 +81,8 @@ pub(crate) fn transit_of(link: &str) -> Option<NetNumber> {
     (transit(number) == link).then_some(number)
 }
 
-/// A VLAN of the interface with that index: a name has no room for another's.
+/// Name of a VLAN on the interface with index `on`. It uses the index, because an interface name is too short
+/// to contain the parent's name.
 pub(crate) fn vlan(id: u16, on: u32) -> String {
     format!("{VLAN_PREFIX}{id}.{on}")
 }
@@ -124,7 +126,7 @@ pub(crate) fn transit_address(router: NetNumber, end: End) -> Ipv4Addr {
 
 pub(crate) const TRANSIT_PREFIX_LENGTH: u8 = 29;
 
-/// Fixed, so that neither end ever has to ask for the other's.
+/// The MAC is fixed, so that neither end ever has to resolve the other's.
 pub(crate) fn transit_mac(router: NetNumber, end: End) -> Mac {
     let [_, high, middle, low] = router.0.to_be_bytes();
     let end = match end {
@@ -134,13 +136,13 @@ pub(crate) fn transit_mac(router: NetNumber, end: End) -> Mac {
     [0x02, 0x53, 0x43, end | high, middle, low]
 }
 
-/// Those that only one router may have: the tunnel's number is taken on the whole node.
+/// The links of a segment, which only one router may have: the tunnel's number is unique on the node.
 pub(crate) fn segment_links(segment: NetNumber) -> [String; 2] {
     [bridge(segment), tunnel(segment)]
 }
 
-/// The tap of a port. An id is longer than a name may be, and users choose ids: a digest keeps anybody from finding one with
-/// another's name.
+/// Name of a port's tap. It is a digest because an ID is too long for an interface name, and so that users,
+/// who choose IDs, cannot find one that collides with another port's name.
 pub fn tap(port: ResourceId) -> String {
     const ALPHABET: [char; 32] = [
         'a', 'b', 'c', 'd', 'e', 'f', 'g', 'h', 'i', 'j', 'k', 'l', 'm', 'n', 'o', 'p', 'q', 'r', 's', 't',
@@ -179,8 +181,9 @@ pub(crate) fn link_local([a, b, c, d, e, f]: Mac) -> Ipv6Addr {
     Ipv6Addr::new(0xfe80, 0, 0, 0, word(a ^ 2, b), word(c, 0xff), word(0xfe, d), word(e, f))
 }
 
-/// A text as a domain and nothing else: labels of letters, digits, `_` and `-`. Users' names may have empty ones, or such
-/// that begin with `-`; what is too much of them goes. None: nothing is left, or there is something else in it.
+/// Sanitises a text to a domain whose labels have only letters, digits, `_` and `-`. Users' names may have
+/// empty labels or leading `-`, which are dropped. Returns `None` if nothing is left or the text has other
+/// characters.
 pub(crate) fn domain(text: &str) -> Option<String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     let labels =
@@ -192,7 +195,7 @@ pub(crate) fn domain(text: &str) -> Option<String> {
     (text.bytes().all(is_plain) && is_domain).then_some(domain)
 }
 
-/// Whether a text is the name of an interface and nothing else, to `ip`, `nft` and a path.
+/// Whether a text is a plain interface name, which is safe to pass to `ip` and `nft` and to use in a path.
 pub fn is_interface(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     (1..=15).contains(&text.len())

@@ -36,10 +36,10 @@ use crate::{
 pub struct Networks {
     driver: Arc<Mutex<Driver>>,
     shared: Shared,
-    /// Not in the driver: a takeover must not wait for a probe.
+    /// Kept outside the driver, because a takeover must not wait for a probe.
     probes: Arc<Mutex<Probes>>,
     visits: Arc<StdMutex<Option<mpsc::Receiver<Visit>>>>,
-    /// Ends with the last handle.
+    /// Background tasks, which end when the last handle is dropped.
     _tasks: Arc<JoinSet<()>>,
 }
 
@@ -59,15 +59,14 @@ impl Networks {
         .await?;
         let driver = Arc::new(Mutex::new(driver));
         let mut tasks = JoinSet::new();
-        // Tokio reads any datagram socket as it does this kind.
+        // Wrap the ARP socket as a UDP socket, because Tokio reads all datagram sockets the same way.
         let arp = UdpSocket::from_std(arp.into()).map_err(|error| NetworkError::arp(&error))?;
         tasks.spawn(give_way(arp, shared.held.clone(), Arc::downgrade(&driver)));
         let visits = Arc::new(StdMutex::new(Some(visits)));
         Ok(Self { driver, shared, probes, visits, _tasks: Arc::new(tasks) })
     }
 
-    /// Makes the node's networks so. Idempotent.
-    /// Answers what somebody else had changed and was repaired.
+    /// Applies the order to the node's networks. Idempotent. Returns the foreign changes that were repaired.
     pub async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let order = order.clone();
         self.with(move |driver| driver.apply(&order)).await
@@ -91,28 +90,29 @@ impl Networks {
         lock(&self.shared.held).contains_key(&address)
     }
 
-    /// The port's tap is in the server's own namespace, under this name: there a hypervisor opens it. Before each start of
-    /// the guest.
+    /// Ensures that the port's tap is in the server's own namespace, where a hypervisor can open it, and
+    /// returns its name. Call it before each start of the guest.
     pub async fn prepare(&self, port: ResourceId) -> Result<String, NetworkError> {
         self.with(move |driver| driver.prepare(port)).await
     }
 
-    /// The guest has opened its taps and does not run yet: they go behind their router. For an application instance
-    /// it is called without [`Self::prepare`], once the host end of its veth pair is in the server's namespace.
+    /// Moves a port's tap behind its router, after the guest has opened it and before the guest runs. For an
+    /// application instance it is called without [`Self::prepare`], once the host end of its veth pair is in
+    /// the server's namespace.
     pub async fn plug(&self, port: ResourceId) -> Result<(), NetworkError> {
         self.with(move |driver| driver.plug(port)).await
     }
 
-    /// A tap that no guest will open again. Whether it is there or not, it is not afterwards.
+    /// Removes a tap that no guest will open again. A missing tap is not an error.
     pub async fn remove_tap(&self, port: ResourceId) -> Result<(), NetworkError> {
         self.with(move |driver| driver.remove_tap(port)).await
     }
 
-    /// A TCP connection to a guest of this node, as from its gateway.
+    /// Opens a TCP connection to a guest on this node, from the guest's gateway.
     pub async fn connect(&self, router: NetNumber, to: SocketAddr) -> Result<TcpStream, NetworkError> {
         let namespace = self.shared.namespace(router).ok_or(NetworkError::UnknownRouter { router })?;
         let failed = move |error: io::Error| NetworkError::Unreached { router, to, why: error.to_string() };
-        // A socket stays in the namespace where it was made.
+        // Create the socket inside the router's network namespace. It stays in that namespace afterwards.
         let make = if to.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
         let socket = blocking(move || namespace.run(make).and_then(|made| made).map_err(failed)).await?;
         socket.connect(to).await.map_err(failed)
@@ -137,7 +137,8 @@ impl Networks {
         blocking(move || namespace.run(work).map_err(failed)?).await
     }
 
-    /// Connections of guests to 169.254.169.254:80, with the port whose guest it is. Taken once.
+    /// Returns the receiver of guests' connections to 169.254.169.254:80, each with the guest's port. It can
+    /// be taken only once.
     pub fn metadata(&self) -> Option<mpsc::Receiver<(TcpStream, ResourceId, VmId)>> {
         lock(&self.visits).take()
     }
@@ -148,7 +149,8 @@ impl Networks {
         blocking(move || shared.counters(|_| true)).await
     }
 
-    /// The same for the ports behind these routers only. Each router costs a visit to its namespace.
+    /// Returns the traffic counters of the ports behind these routers only. Each router costs a switch into
+    /// its namespace.
     pub async fn counters_behind(
         &self,
         routers: BTreeSet<NetNumber>,
@@ -167,9 +169,9 @@ impl Networks {
         self.with(|driver| Ok(driver.tunnels())).await
     }
 
-    /// What this node lacks, each with the command that fixes it. Empty: it has all.
+    /// What this node lacks, each with the command that fixes it; empty if nothing.
     pub async fn missing(&self) -> Vec<Missing> {
-        // It fails only while this process ends, when nobody fixes anything.
+        // This fails only while the process exits, when nothing is fixed anyway.
         self.with(|driver| Ok(driver.missing())).await.unwrap_or_default()
     }
 
@@ -182,13 +184,13 @@ impl Networks {
     }
 }
 
-/// Stops answering for floating addresses that another machine announces.
+/// Stops answering ARP for floating IPs that another machine announces.
 async fn give_way(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
     let mut packet = [0; 64];
     loop {
         let said = match arp.recv(&mut packet).await {
             Ok(length) => arp::parse(&packet[..length]),
-            // Of one interface; others speak on.
+            // Only one interface is down; the others continue.
             Err(error) if error.kind() == ErrorKind::NetworkDown => None,
             Err(error) => {
                 tracing::warn!(%error, "nothing is heard of who takes floating addresses over");

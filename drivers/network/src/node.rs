@@ -38,14 +38,14 @@ use crate::{
     uplinks::{self, Found},
 };
 
-/// Addresses that this node answers for: since when, and with which hardware address.
+/// The addresses that this node answers ARP for, each with the time since when and the MAC.
 pub(crate) type Held = Arc<Mutex<BTreeMap<Ipv4Addr, (Instant, Mac)>>>;
 
 #[derive(Debug)]
 pub(crate) struct NodeSide {
     config: Config,
     rules: Kept,
-    /// As they were made last.
+    /// The links as they were last created.
     links: Option<Links>,
     ways: Option<Ways>,
     claims: Claims,
@@ -85,18 +85,19 @@ impl NodeSide {
         }
     }
 
-    /// Nothing was made here since the server came up, and no address is remembered from before. The resolver's directory
-    /// is the mark: it is made before the rules and removed after them.
+    /// Whether nothing was created here since the server booted, and no address is remembered from before.
+    /// The resolver's directory is the marker: it is created before the rules and removed after them.
     pub(crate) fn is_unused(&self) -> bool {
         !self.resolver.dir().exists() && self.claims.known().is_empty()
     }
 
-    /// The last router went, and the server's own floating address stays.
+    /// Stops the resolver after the last router is gone, while the server's own floating IP remains.
     pub(crate) fn stop_resolver(&mut self) -> Result<Vec<String>, NetworkError> {
         self.resolver.stop().map(|()| vec![])
     }
 
-    /// The last router and the last address went: the server is as it was, but for its settings.
+    /// Cleans up after the last router and the last address are gone. Only the changed kernel settings
+    /// remain.
     pub(crate) fn leave(&mut self) -> Result<Vec<String>, NetworkError> {
         self.handover.stop_forwarding();
         self.rules.remove()?;
@@ -104,13 +105,14 @@ impl NodeSide {
         Ok(vec![])
     }
 
-    /// Before any guest has a way to anywhere: the rules, and the end of what is no longer ordered.
+    /// Loads the firewall rules and removes what is no longer desired, before any guest is connected.
     pub(crate) fn protect(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let mark = self.resolver.dir();
         scp_host::file::make_dir(mark).map_err(|error| NetworkError::file(mark, &error))?;
         let rows = seen::links()?;
         let found = Found::of(order, &rows, self.config.own_address);
-        // Before the rules that close it go: all of the server would be reachable at the address.
+        // Withdraw the address before the rules that protect it go, or the entire server would be reachable
+        // at it.
         let ordered = floating::ordered(order, &found.devices);
         self.withdraw_own(order, |address| !ordered.contains_key(&address))?;
         let gone: BTreeSet<_> =
@@ -129,7 +131,8 @@ impl NodeSide {
         Ok(if is_touched { vec!["rules of the node were changed".into()] } else { vec![] })
     }
 
-    /// Stops delivering an own address that is no longer desired, unless it has moved and keeps its connections.
+    /// Stops delivering the server's own floating IP if it is no longer desired, unless it has moved and its
+    /// open connections are being kept.
     fn withdraw_own(
         &mut self,
         order: &NodeNetwork,
@@ -165,7 +168,7 @@ impl NodeSide {
         }
     }
 
-    /// The node's ends of its routers' transit links, and the floating addresses that lead to them.
+    /// Configures the node's ends of its routers' transit links, and the floating IPs that lead to them.
     pub(crate) fn connect(
         &mut self,
         order: &NodeNetwork,
@@ -186,12 +189,12 @@ impl NodeSide {
         }
         let seen = seen::ours(&rows, None, &Tunnels::new())?;
         let mut repairs = match self.links.take() {
-            // Without the links of routers that went since: they took them along.
+            // Ignore the links of routers that were removed since: they disappeared with them.
             Some(last) => last.only(&wanted).differences(&seen),
             None => vec![],
         };
         let steps = wanted.steps_from(&seen);
-        // Prepared for guests that were never started.
+        // Remove the taps prepared for guests that were never started.
         let ordered: BTreeSet<_> = order.routers.values().flat_map(router::ordered_taps).collect();
         let is_stray = |row: &&LinkRow| names::is_tap(row.name()) && !ordered.contains(row.name());
         router::remove_taps(&rows.iter().filter(is_stray).map(|row| row.name().into()).collect())?;
@@ -203,14 +206,15 @@ impl NodeSide {
         for router in routers {
             let link = names::transit(*router);
             settings::ensure(&format!("ipv4/conf/{link}/forwarding"), "1")?;
-            // Guests reach floating addresses behind their own router by this detour.
+            // Send no redirects, because guests reach floating IPs behind their own router by a detour
+            // through the node.
             settings::ensure(&format!("ipv4/conf/{link}/send_redirects"), "0")?;
         }
         self.links = Some(wanted);
         (self.uplinks, self.routers, self.found) = (order.uplinks.clone(), routers.clone(), found);
         let own_device = order.own.as_ref().and_then(|own| self.found.device(own.uplink)).map(String::from);
         own_device.as_deref().map_or(Ok(()), uplinks::settle_own)?;
-        // Before the resolver: a takeover does not wait for its health check.
+        // Claim addresses before the resolver, so that a takeover does not wait for its health check.
         let claimed = self.claim(order);
         repairs.extend(self.ensure_resolver()?);
         self.handover.check_former_holder();
@@ -259,7 +263,7 @@ impl NodeSide {
         self.answer(&seen)
     }
 
-    /// Another machine announced an address. What was taken after that stays.
+    /// Gives up an address that another machine announced, unless this node claimed it after `heard`.
     pub(crate) fn lose(&mut self, address: Ipv4Addr, heard: Instant) -> Result<(), NetworkError> {
         let since = lock(&self.held).get(&address).map(|held| held.0);
         if since.is_none_or(|since| since > heard) {
@@ -273,7 +277,8 @@ impl NodeSide {
         self.answer(&seen).map(drop)
     }
 
-    /// Way first, then the claim: who is answered finds the guest.
+    /// Installs the routes before claiming the addresses, so that a client that gets an ARP reply can reach
+    /// the guest.
     fn answer(&mut self, seen: &Ways) -> Result<Vec<String>, NetworkError> {
         let kept = self.handover.kept().map(|own| own.address);
         self.take_over_own(seen)?;
@@ -309,7 +314,8 @@ impl NodeSide {
         now.retain(|address| self.handover.kept().is_none_or(|own| own.address != *address));
         let taken: BTreeSet<_> = now.difference(&before).copied().collect();
         self.hold(&now, &taken)?;
-        // What came before the way was there has left a connection that leads nowhere.
+        // Delete the tracked connections, because packets that arrived before the route existed have left
+        // entries that lead nowhere.
         conntrack::delete_to(&before.symmetric_difference(&now).copied().collect())?;
         self.ways = Some(wanted);
         Ok(repairs)
@@ -332,7 +338,7 @@ impl NodeSide {
         Ok(())
     }
 
-    /// Tells the networks of what was taken, and whoever listens there of what is held.
+    /// Announces the newly taken addresses, and passes the held ones to the listeners on those networks.
     fn hold(&mut self, now: &BTreeSet<Ipv4Addr>, taken: &BTreeSet<Ipv4Addr>) -> Result<(), NetworkError> {
         let devices: BTreeMap<_, _> =
             self.claims.answered().map(|(address, ordered)| (address, ordered.device.clone())).collect();
@@ -354,7 +360,7 @@ impl NodeSide {
         Ok(())
     }
 
-    /// The addresses by the interface that speaks for them.
+    /// Groups the addresses by the interface that answers ARP for them.
     fn speakers<'a>(
         &self,
         addresses: &BTreeSet<Ipv4Addr>,
@@ -403,7 +409,8 @@ fn addresses(ways: &Ways) -> BTreeSet<Ipv4Addr> {
         .collect()
 }
 
-/// A project's connections in one direction get at most this part of the server's connection table.
+/// A project's connections in one direction may use at most 1/`TABLE_SHARES` of the server's connection
+/// table.
 const TABLE_SHARES: u32 = 16;
 
 fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surroundings {

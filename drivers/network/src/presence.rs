@@ -14,7 +14,7 @@ use crate::{
     lan, names, seen,
 };
 
-/// The second announcement follows with the next reconciliation, in case the first is lost.
+/// Number of announcements. The second is sent with the next reconciliation, in case the first is lost.
 const ANNOUNCEMENTS: u8 = 2;
 
 #[derive(Debug, Default)]
@@ -41,13 +41,14 @@ impl Presence {
         Ok(())
     }
 
-    /// The guest with this tap starts again.
+    /// Forgets the announcements for a tap whose guest is starting again.
     pub(crate) fn forget(&mut self, router: &Router, tap: &str) {
         let hosts = lan::hosts(router, &[tap.to_owned()].into());
         self.announced.retain(|host, _| !hosts.contains(host));
     }
 
-    /// Asks who holds the shared addresses to which floating IPs lead. Without a reply, the last one still counts.
+    /// Uses ARP to find which guests hold the shared addresses that floating IPs lead to. Without a reply,
+    /// the last result stands.
     pub(crate) fn locate(&mut self, router: &Router) -> Result<(), NetworkError> {
         let targets: BTreeSet<_> =
             router.floating.iter().filter_map(|it| shared_target(router, it)).collect();

@@ -32,7 +32,8 @@ use crate::{
     watch::Watch,
 };
 
-/// Every so many calls all is read, whatever the kernel told: once a minute.
+/// Number of calls after which the whole state is reread even if the kernel reported no change: once a
+/// minute.
 const UNREAD_MAX: u32 = 12;
 const DNS_PORT: u16 = 53;
 
@@ -45,18 +46,18 @@ pub(crate) struct LiveRouter {
     encryption: TunnelEncryption,
     dnsmasq: Dnsmasq,
     rules: Kept,
-    /// The last order.
+    /// The last desired state.
     order: Option<Router>,
-    /// What is there, as it was left or read last. None: not known.
+    /// The links as they were last left or read; `None` if unknown.
     known: Option<Links>,
     watch: Watch,
-    /// How often the kernel was believed that nothing had changed.
+    /// Number of times that reading the state was skipped because the kernel reported no change.
     unread: u32,
     presence: Presence,
 }
 
 impl LiveRouter {
-    /// Its namespace, as it was left or new. `files`: where its dnsmasq has its own.
+    /// Opens the router's namespace, existing or new. `files` is the directory of its dnsmasq.
     pub(crate) fn open(
         number: NetNumber,
         files: PathBuf,
@@ -69,13 +70,13 @@ impl LiveRouter {
             Some(namespace) => namespace,
             None => {
                 let path = Path::new(NAMES).join(&name);
-                // A name without a namespace behind it is in the way of a new one.
+                // A stale name without a namespace would prevent creating a new one.
                 if path.exists() {
                     fs::remove_file(&path).map_err(|error| NetworkError::file(&path, &error))?;
                 }
                 tools::run("ip", &["netns", "add", &name], "")?;
                 let new = Namespace::open(&name).map_err(|error| NetworkError::namespace(&name, &error))?;
-                // Before taps are handed over to it, which would give themselves addresses.
+                // Apply the settings before taps are moved in, or the taps would give themselves addresses.
                 let set = |(name, value): &(&str, &str)| settings::ensure(name, value).map(drop);
                 inside(number, &new, || settings::ROUTER.iter().try_for_each(set))?;
                 new
@@ -100,7 +101,7 @@ impl LiveRouter {
         })
     }
 
-    /// Does some work in its namespace.
+    /// Runs a closure in the router's namespace.
     pub(crate) fn inside<T: Send>(
         &self,
         work: impl FnOnce() -> Result<T, NetworkError> + Send,
@@ -113,22 +114,23 @@ impl LiveRouter {
         self.unread = UNREAD_MAX;
     }
 
-    /// The next [`Self::apply`] uses the MTU that follows from it.
+    /// Sets the tunnel encryption. The next [`Self::apply`] uses the MTU that follows from it.
     pub(crate) fn set_encryption(&mut self, encryption: TunnelEncryption) {
         if std::mem::replace(&mut self.encryption, encryption) != encryption {
             self.distrust();
         }
     }
 
-    /// What its guests are told.
+    /// The MTU that is advertised to the router's guests.
     fn mtu(&self, order: &Router, node: IpAddr) -> u32 {
         if order.lan.is_some() { ETHERNET_MTU } else { self.encryption.guest_mtu(node) }
     }
 
-    /// Makes it what the order says, and tells what somebody else had changed. `node`: address of this node.
+    /// Applies the desired state, and returns what another program had changed. `node` is this node's
+    /// address.
     pub(crate) fn apply(&mut self, order: &Router, node: IpAddr) -> Result<Vec<String>, NetworkError> {
         let mut repairs = self.ensure_name()?;
-        // Whatever differs from the last order, that was carried out to its end, somebody else changed.
+        // Any difference from the last completely applied desired state was caused by another program.
         let is_known = self.known.is_some() && self.order.is_some();
         let is_new = self.order.as_ref() != Some(order);
         let (news, is_due) = (self.watch.news(), self.unread >= UNREAD_MAX);
@@ -147,21 +149,22 @@ impl LiveRouter {
             (false, true) => Since::Unknown,
             (false, false) => Since::Untouched,
         };
-        // Before any link: nothing passes that the rules have not seen.
+        // Load the rules before any link, so that no traffic passes unfiltered.
         if (!is_known || is_new || since != Since::Untouched) && self.filter(order, node, since)? {
             touched.push("rules were changed".into());
         }
-        // Whether a guest still has its tap is read.
+        // Reread the links to find out whether a guest still has its tap.
         let is_left = |known: &Links| !known.ports().is_subset(&ordered_taps(order));
         let is_read = news.links || is_due || self.known.as_ref().is_some_and(is_left);
         if !is_known || is_due {
-            // dnsmasq's health check goes through it.
+            // dnsmasq's health check uses the loopback interface.
             self.inside(|| tools::batch("ip", &["link set dev lo up".into()]))?;
         }
         if !is_known || is_new || is_read {
             touched.extend(self.connect(order, node, is_read)?);
         }
-        // Our own changes are no news. What somebody else changed at that moment is read within a minute.
+        // Discard the notifications of our own changes. A foreign change at that moment is read within a
+        // minute.
         self.watch.news();
         touched.extend(self.serve(order, node)?.map(|failure| format!("dnsmasq {failure}")));
         if !order.shared.is_empty() {
@@ -172,16 +175,17 @@ impl LiveRouter {
         Ok(repairs)
     }
 
-    /// Makes its rules what the order says; tells whether somebody had changed them.
+    /// Applies the desired firewall rules, and returns whether another program had changed them.
     fn filter(&mut self, order: &Router, node: IpAddr, since: Since) -> Result<bool, NetworkError> {
         let wanted = rules::router::rules(order, self.mtu(order, node));
-        // Connections that came by the other node have a state here that another one could not have beside it.
+        // Connections that came through the other node have conntrack entries here that would conflict with
+        // new ones.
         let was_elsewhere = self.order.as_ref().is_none_or(|old| old.entrance.is_some());
         let moved = moved(self.order.as_ref().map_or(&order.floating, |old| &old.floating), &order.floating);
         let kept = &mut self.rules;
         inside(self.number, &self.namespace, || {
             let is_touched = kept.ensure(&wanted, since)?;
-            // Running connections would stay with whom the address led to before.
+            // Otherwise existing connections would stay with the address's previous target.
             conntrack::delete_to(&moved)?;
             if was_elsewhere && order.entrance.is_none() {
                 conntrack::delete(&["--mark", ENTRANCE_MARK])?;
@@ -190,8 +194,8 @@ impl LiveRouter {
         })
     }
 
-    /// Makes its links what the order says, and tells what somebody else had done to them. `is_read`: what is there is read,
-    /// though it is known.
+    /// Applies the desired links, and returns what another program had done to them. With `is_read`, the
+    /// links are reread even if they are known.
     fn connect(&mut self, order: &Router, node: IpAddr, is_read: bool) -> Result<Vec<String>, NetworkError> {
         let (repairs, mut seen) = match self.known.take() {
             Some(known) if !is_read => (vec![], known),
@@ -200,7 +204,8 @@ impl LiveRouter {
                 (known.map(|known| known.differences(&seen)).unwrap_or_default(), seen)
             }
         };
-        // The tap of a guest that did not arrive was never up, so the kernel does not show that nobody has it open.
+        // Treat undesired taps that are down as abandoned: the tap of a guest that never arrived was never
+        // up, so the kernel does not show that no process has it open.
         let ordered = ordered_taps(order);
         let unused = seen.ports().into_iter().filter(|tap| !seen.links[tap].is_up && !ordered.contains(tap));
         seen.abandoned.extend(unused.collect::<Vec<_>>());
@@ -219,7 +224,7 @@ impl LiveRouter {
         Ok(repairs)
     }
 
-    /// DHCP and DNS; returns why dnsmasq had to be replaced.
+    /// Runs DHCP and DNS. Returns the reason if dnsmasq had to be replaced.
     fn serve(&mut self, order: &Router, node: IpAddr) -> Result<Option<Failure>, NetworkError> {
         if order.segments.is_empty() {
             return self.dnsmasq.remove().map(|()| None);
@@ -247,7 +252,7 @@ impl LiveRouter {
         self.presence.serves(order, floating)
     }
 
-    /// Hears guests that ask for metadata.
+    /// Listens for guests' metadata requests.
     pub(crate) fn listen(
         &mut self,
         order: &Router,
@@ -264,17 +269,17 @@ impl LiveRouter {
         Ok(())
     }
 
-    /// A tap goes to the node's namespace `home`, where a hypervisor opens it. One that is not there yet is made.
+    /// Moves a tap to the node's namespace `home`, where a hypervisor opens it. A missing tap is created.
     pub(crate) fn give_back(&mut self, tap: &str, home: &str) -> Result<(), NetworkError> {
         let (is_home, is_here) =
             (seen::devices()?.contains_key(tap), self.inside(seen::devices)?.contains_key(tap));
         let step = match (is_home, is_here) {
             (true, false) => return Ok(()),
             (false, true) => format!("link set dev {tap} netns {home}"),
-            // Nobody has this one open: its guest is about to be started.
+            // No process has this tap open: its guest is about to be started.
             (true, true) => format!("link del dev {tap}"),
             (false, false) => {
-                // As QEMU opens it for a virtio card.
+                // Create the tap as QEMU opens it for a virtio NIC.
                 let words = ["tuntap", "add", "dev", tap, "mode", "tap", "vnet_hdr"];
                 return tools::run("ip", &words, "").map(drop);
             }
@@ -283,12 +288,13 @@ impl LiveRouter {
         self.inside(|| tools::batch("ip", &[step]))
     }
 
-    /// A tap or another link went, and nobody did wrong.
+    /// Forgets a tap or another link that disappeared legitimately.
     pub(crate) fn forget(&mut self, link: &str) {
         self.known.iter_mut().for_each(|known| known.forget(link));
     }
 
-    /// Gives up what is in another router's place, and tells which taps went where. `places`: by link, its router.
+    /// Hands over the links that belong to another router, and returns which taps went where. `places` maps
+    /// each link to its router.
     pub(crate) fn hand_over(
         &mut self,
         places: &BTreeMap<String, NetNumber>,
@@ -317,18 +323,20 @@ impl LiveRouter {
         Ok(taps)
     }
 
-    /// A tap came, and its place in a bridge is still to be made.
+    /// Records a new tap that still has to be added to a bridge.
     pub(crate) fn add_tap(&mut self, tap: &str) {
-        // An earlier link of that name took its forwarding entry along.
+        // The forwarding entry of an earlier link with this name was deleted with that link.
         self.forget(tap);
         self.known.iter_mut().for_each(|known| known.add_tap(tap));
     }
 
-    /// A tap that its guest has opened comes in, to its bridge. Says whether it is there.
+    /// Moves a tap that its guest has opened into the namespace and onto its bridge. Returns whether the tap
+    /// exists.
     pub(crate) fn take_in(&mut self, tap: &str, node: IpAddr) -> Result<bool, NetworkError> {
         if seen::devices()?.contains_key(tap) {
             let taps = [tap.to_owned()].into();
-            // The veth of the port's previous sandbox: the kernel takes its time over a namespace.
+            // Remove the veth of the port's previous sandbox, because the kernel deletes a namespace with a
+            // delay.
             self.inside(|| remove_taps(&taps))?;
             clear_taps(&taps, &[format!("link set dev {tap} netns {}", names::namespace(self.number))])?;
             self.add_tap(tap);
@@ -356,7 +364,8 @@ impl LiveRouter {
         })
     }
 
-    /// Without a name it still is what it was: it gets it back. Recreated, it would take its guests' taps with it.
+    /// Restores the namespace's name if it has lost it. Recreating the namespace would destroy its guests'
+    /// taps.
     fn ensure_name(&self) -> Result<Vec<String>, NetworkError> {
         let name = names::namespace(self.number);
         let path = Path::new(NAMES).join(&name);
@@ -369,21 +378,23 @@ impl LiveRouter {
         Ok(vec![format!("the name of namespace {name} was gone")])
     }
 
-    /// Ends it, unless a tap is still in it: the namespace would take it along, and its guest would have no network for good.
+    /// Removes the router, unless a tap is still in it. The tap would be deleted with the namespace, and its
+    /// guest would permanently lose its network.
     pub(crate) fn remove(&mut self) -> Result<bool, NetworkError> {
         let seen = self.inside(|| seen::router(self.number, &*self.tunnels))?;
         if !seen.ports().is_empty() {
             return Ok(false);
         }
         self.dnsmasq.remove()?;
-        // One by one: the kernel takes its time over a namespace, and a tunnel's number would not be free yet.
+        // Remove the links one by one: the kernel is slow to remove a namespace, and a tunnel's number would
+        // not be free yet.
         self.carry_out(&Links::default().steps_from(&seen))?;
         tools::run("ip", &["netns", "del", &names::namespace(self.number)], "")?;
         Ok(true)
     }
 }
 
-/// Of its ports on this node, and of those that are arriving.
+/// The taps of the router's ports on this node, including arriving ones.
 pub(crate) fn ordered_taps(order: &Router) -> BTreeSet<String> {
     let ports = order.segments.values().flat_map(|segment| &segment.here);
     ports.map(|port| port.id).chain(order.arriving.keys().copied()).map(names::tap).collect()
@@ -403,7 +414,7 @@ fn clear_taps(taps: &BTreeSet<String>, steps: &[String]) -> Result<(), NetworkEr
     }
 }
 
-/// Floating addresses that lead elsewhere than before.
+/// Returns the floating IPs whose target has changed.
 fn moved(old: &[Floating], new: &[Floating]) -> BTreeSet<Ipv4Addr> {
     let only = |one: &[Floating], other: &[Floating]| {
         let only: Vec<_> = one.iter().filter(|floating| !other.contains(floating)).cloned().collect();

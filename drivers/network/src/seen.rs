@@ -21,7 +21,7 @@ use crate::{
 
 pub(crate) fn read<T: DeserializeOwned>(program: &str, args: &[&str]) -> Result<Vec<T>, NetworkError> {
     let text = tools::run(program, &[&["-j"], args].concat(), "")?;
-    // An empty list is told as nothing at all by some commands.
+    // Some commands print nothing at all for an empty list.
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
@@ -45,7 +45,7 @@ pub(crate) struct LinkRow {
     master: Option<String>,
     ifalias: Option<String>,
     address: Option<String>,
-    /// The interface that this one is on.
+    /// The parent interface.
     link: Option<String>,
     #[serde(default)]
     linkinfo: InfoRow,
@@ -62,7 +62,7 @@ struct InfoRow {
     info_slave_data: SlaveRow,
 }
 
-/// Of tunnels, VLANs and bridges.
+/// Details of tunnels, VLANs and bridges.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct DataRow {
     pub(crate) id: Option<u32>,
@@ -100,13 +100,13 @@ struct NeighbourRow {
 pub(crate) struct ForwardingRow {
     pub(crate) mac: String,
     pub(crate) ifname: String,
-    /// The node, in a tunnel's own table; none in a bridge's.
+    /// The destination node in a tunnel's own table, or `None` in a bridge's.
     pub(crate) dst: Option<IpAddr>,
     state: Option<String>,
 }
 
 impl ForwardingRow {
-    /// The other entries are the kernel's own.
+    /// Whether the entry is static. The other entries are the kernel's own.
     pub(crate) fn is_static(&self) -> bool {
         self.state.as_deref() == Some("static")
     }
@@ -125,7 +125,7 @@ struct RouteRow {
 }
 
 impl RouteRow {
-    /// All but where it leads to.
+    /// Formats the route without its destination.
     fn way(&self) -> String {
         let gateway = self.gateway.as_ref().map(|gateway| format!("via {gateway} ")).unwrap_or_default();
         let scope = self.scope.as_ref().map(|scope| format!(" scope {scope}")).unwrap_or_default();
@@ -151,14 +151,14 @@ impl RuleRow {
     }
 }
 
-/// Its form is that of a neighbour without a hardware address.
+/// A proxy entry, which has the form of a neighbour without a hardware address.
 #[derive(Debug, Deserialize)]
 struct ProxyRow {
     dst: IpAddr,
     dev: Option<String>,
 }
 
-/// Every interface.
+/// Lists all interfaces.
 pub(crate) fn links() -> Result<Vec<LinkRow>, NetworkError> {
     read("ip", &["-d", "address", "show"])
 }
@@ -185,13 +185,13 @@ pub(crate) fn devices() -> Result<BTreeMap<String, (u64, u64)>, NetworkError> {
     Ok(text.lines().filter_map(device).collect())
 }
 
-/// Those of the links that are not there.
+/// The given links that no longer exist.
 pub(crate) fn vanished(links: &BTreeSet<String>) -> Result<BTreeSet<String>, NetworkError> {
     let devices = devices()?;
     Ok(links.iter().filter(|link| !devices.contains_key(*link)).cloned().collect())
 }
 
-/// All that is in a router's namespace.
+/// Reads the links and entries in a router's namespace.
 pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links, NetworkError> {
     let (tunnels, destinations) = layer.observe(number)?;
     let mut seen = Links { destinations, ..ours(&links()?, Some(number), &tunnels)? };
@@ -225,7 +225,7 @@ pub(crate) fn router(number: NetNumber, layer: &dyn TunnelLayer) -> Result<Links
     Ok(seen)
 }
 
-/// What is ours of a namespace's links, their addresses and neighbours; none: the node's.
+/// Our links in a namespace, with their addresses and neighbours. `None` selects the node's namespace.
 pub(crate) fn ours(
     rows: &[LinkRow],
     router: Option<NetNumber>,
@@ -237,7 +237,7 @@ pub(crate) fn ours(
             row.as_link(tunnels.get(row.name()).map_or_else(|| row.kind(router), |it| Kind::Tunnel(*it)));
         match link.kind {
             Kind::Foreign => continue,
-            // Addresses that somebody gave it are not ours.
+            // Addresses that another program gave the link are not ours.
             Kind::Vlan { .. } => {}
             Kind::Bridge | Kind::Tunnel(_) | Kind::Transit { .. } | Kind::Lan(_) | Kind::Port => {
                 seen.addresses.extend(row.addresses().map(|(address, prefix)| {
@@ -271,7 +271,8 @@ impl LinkRow {
                 None => Kind::Foreign,
             },
             (Some("bridge"), Some(_)) => Kind::Bridge,
-            // Damaged, or of the other back end: it equals no wanted tunnel, so it is replaced.
+            // The tunnel is damaged, or belongs to the other back end. It equals no desired tunnel, so it is
+            // replaced.
             (_, Some(router)) if names::is_tunnel(&self.ifname) => {
                 Kind::Tunnel(Tunnel { router, id: 0, local: Ipv4Addr::UNSPECIFIED.into() })
             }
@@ -307,7 +308,7 @@ impl LinkRow {
         &self.ifname
     }
 
-    /// Whether it leads to no network of the server's.
+    /// Whether the link leads to none of the server's networks.
     pub(crate) fn is_internal(&self) -> bool {
         matches!(self.name(), "lo" | names::WIREGUARD) || names::transit_of(self.name()).is_some()
     }
@@ -332,7 +333,7 @@ impl LinkRow {
         (self.linkinfo.info_kind.as_deref() == Some("vxlan")).then_some(&self.linkinfo.info_data)
     }
 
-    /// The VLAN that it is, and of which interface.
+    /// If the link is a VLAN, returns its ID and parent interface.
     pub(crate) fn vlan(&self) -> Option<(u16, &str)> {
         let info = &self.linkinfo;
         let id = info.info_data.id.filter(|_| info.info_kind.as_deref() == Some("vlan"))?;
@@ -349,13 +350,14 @@ impl LinkRow {
         self.addr_info.iter().filter_map(|row| Some((row.local?, row.prefixlen?)))
     }
 
-    /// Nobody has it open: the guest is gone.
+    /// Whether no process has the tap open, which means that the guest is gone.
     fn is_abandoned(&self) -> bool {
         self.flags.contains("UP") && self.flags.contains("NO-CARRIER")
     }
 }
 
-/// What the node's namespace has for floating addresses; proxy entries: for these only, others may have theirs.
+/// What the node's namespace has for floating IPs. Proxy entries are read only for `ours`, since other
+/// programs may have their own.
 pub(crate) fn ways(ours: &BTreeSet<Ipv4Addr>) -> Result<Ways, NetworkError> {
     let mut ways = Ways { proxies: proxies(ours)?, locals: locals()?, ..Ways::default() };
     for row in read::<RuleRow>("ip", &["-4", "rule", "show"])? {
@@ -373,14 +375,14 @@ pub(crate) fn ways(ours: &BTreeSet<Ipv4Addr>) -> Result<Ways, NetworkError> {
     Ok(ways)
 }
 
-/// The routes that deliver floating addresses to the server itself.
+/// The routes that deliver floating IPs to the server itself.
 pub(crate) fn locals() -> Result<Entries, NetworkError> {
     let rows = read::<RouteRow>("ip", &["-4", "route", "show", "table", "local"])?;
     let ours = rows.iter().filter(|row| row.metric == Some(floating::LOCAL_METRIC));
     Ok(ours.map(|row| (floating::local_route(&row.dst), row.way())).collect())
 }
 
-/// The addresses that the kernel answers for, of these.
+/// Returns those of the addresses for which the kernel does proxy ARP.
 pub(crate) fn proxies(ours: &BTreeSet<Ipv4Addr>) -> Result<Entries, NetworkError> {
     let is_ours = |address: IpAddr| matches!(address, IpAddr::V4(address) if ours.contains(&address));
     let rows = read::<ProxyRow>("ip", &["-4", "neigh", "show", "proxy"])?;

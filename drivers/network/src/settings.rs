@@ -7,23 +7,23 @@ use std::{
 
 use crate::NetworkError;
 
-/// A router's, before its links are made, which take theirs from `default`.
+/// Kernel settings of a router. They are applied before its links are created, which inherit from `default`.
 pub(crate) const ROUTER: [(&str, &str); 9] = [
     ("ipv4/ip_forward", "1"),
     ("ipv6/conf/all/forwarding", "1"),
-    // Who may say what is decided at each port.
+    // Source addresses are filtered at each port instead.
     ("ipv4/conf/all/rp_filter", "0"),
     ("ipv4/conf/default/rp_filter", "0"),
-    // Subnets of one segment reach each other through the gateway, and are not told otherwise.
+    // Subnets of one segment reach each other through the gateway, and get no redirects.
     ("ipv4/conf/all/send_redirects", "0"),
     ("ipv4/conf/default/send_redirects", "0"),
-    // No interface gives itself an address (1: none).
+    // Interfaces generate no address themselves (mode 1 is "none").
     ("ipv6/conf/default/addr_gen_mode", "1"),
     ("ipv6/conf/default/accept_ra", "0"),
     ("ipv6/conf/default/disable_ipv6", "0"),
 ];
 
-/// Has a setting be so; says whether it was otherwise.
+/// Ensures a setting's value, and returns whether it had to be changed.
 pub(crate) fn ensure(name: &str, value: &str) -> Result<bool, NetworkError> {
     if is(name, value)? {
         return Ok(false);
@@ -33,7 +33,7 @@ pub(crate) fn ensure(name: &str, value: &str) -> Result<bool, NetworkError> {
     Ok(true)
 }
 
-/// Whether a setting is so.
+/// Whether a setting has this value.
 pub(crate) fn is(name: &str, value: &str) -> Result<bool, NetworkError> {
     let path = path(name);
     let text = fs::read_to_string(&path).map_err(|error| NetworkError::file(&path, &error))?;

@@ -9,15 +9,15 @@ use scp_host::program::{Limit, blocking};
 
 use crate::NetworkError;
 
-/// The longest complaint that is passed on: a batch may have one a line.
+/// Maximum length of a tool's error output that is reported. A batch may produce an error for each line.
 const COMPLAINT_BYTES_MAX: usize = 400;
 
-/// Runs a tool to its end and gives what it wrote.
+/// Runs a tool to completion and returns its output.
 pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Result<String, NetworkError> {
     let failed = |why: String| NetworkError::Tool { program: program.into(), why };
     let mut child = Command::new(program)
         .args(args)
-        // Its words are read.
+        // The tool's messages are parsed, so they must not be translated.
         .env("LC_ALL", "C")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -29,8 +29,8 @@ pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Result<String, N
         })?;
     let mut stdin = child.stdin.take().expect("stdin was asked to be a pipe");
     let done = std::thread::scope(|scope| {
-        // Beside reading: a tool that complains of every line would wait for us, and we for it. One that ends early says
-        // why.
+        // Write the input on another thread, or a tool that complains about every line would deadlock with
+        // us. Write errors are ignored, because a tool that exits early prints its reason.
         scope.spawn(move || stdin.write_all(input.as_bytes()));
         blocking::wait(child, Limit::PROGRESS)
     });
@@ -44,7 +44,7 @@ pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Result<String, N
     Err(failed(if shown.is_empty() { done.status.to_string() } else { shown }))
 }
 
-/// Tells `ip` or `bridge` many things at once. A line that fails does not keep the others back.
+/// Runs a batch of `ip` or `bridge` commands. A line that fails does not stop the others.
 pub(crate) fn batch(program: &str, lines: &[String]) -> Result<(), NetworkError> {
     if lines.is_empty() {
         return Ok(());

@@ -18,7 +18,8 @@ use crate::{
 pub(crate) struct Transport {
     pub(crate) layer: Arc<dyn TunnelLayer>,
     ovs: Option<OvsOptions>,
-    /// Exists while Open vSwitch may have our bridge, which it remembers across reboots.
+    /// Marker file that exists while Open vSwitch may have this driver's bridge, which it remembers across
+    /// reboots.
     ovs_marker: PathBuf,
     wireguard: WireGuard,
     /// `None` until this process has applied a desired state.
@@ -77,7 +78,8 @@ impl Transport {
         TunnelStatus { report, lacks: key.err() }
     }
 
-    /// Switches WireGuard. The node's rules must be in force: they drop clear text, also where this fails or there is no key.
+    /// Turns WireGuard on or off. The node's rules must be in force, because they drop clear text even if
+    /// this fails or there is no key.
     pub(crate) fn encrypt(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let is_on = order.encryption == TunnelEncryption::On;
         self.blocks_clear_text = Some(is_on);
@@ -87,13 +89,14 @@ impl Transport {
         }
     }
 
-    /// Before the routers: sets up what the back end needs for any tunnel.
+    /// Sets up what the back end needs for any tunnel. Runs before the routers.
     pub(crate) fn prepare(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let marker = &self.ovs_marker;
         match (&self.ovs, marker.exists()) {
             (Some(_), false) => scp_host::file::write_private(marker, "")
                 .map_err(|error| NetworkError::file(marker, &error))?,
-            // An Open vSwitch that does not run holds no port. Its bridge is removed when it runs again.
+            // Ignore a failure: an Open vSwitch that is not running holds no port, and its bridge is removed
+            // when it runs again.
             (None, true) if ovs::remove_bridge().is_ok() => {
                 fs::remove_file(marker).map_err(|error| NetworkError::file(marker, &error))?;
             }
@@ -102,13 +105,13 @@ impl Transport {
         let done =
             self.layer.prepare(&Underlay { members: order.members.clone(), encryption: order.encryption });
         if done.is_err() && self.is_userspace() {
-            // Only its flows hold clear text back.
+            // With the userspace back end, only its flows block clear text.
             self.blocks_clear_text = Some(false);
         }
         done
     }
 
-    /// After the last router has gone.
+    /// Releases the back end after the last router has gone.
     pub(crate) fn release(&mut self) -> Result<Vec<String>, NetworkError> {
         if self.ovs.is_some() && self.ovs_marker.exists() {
             self.layer.release()?;

@@ -29,7 +29,7 @@ use crate::{
 pub struct Tunnel {
     /// The router in whose namespace its link is.
     pub router: NetNumber,
-    /// Its VXLAN network identifier, which is unique in the city.
+    /// The VXLAN network identifier, which is unique in the city.
     pub id: u32,
     /// This node's address.
     pub local: IpAddr,
@@ -54,19 +54,21 @@ pub const FLOOD: &str = "00:00:00:00:00:00";
 /// The network between the nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Underlay {
-    /// The other nodes.
+    /// Addresses of the other nodes.
     pub members: BTreeSet<IpAddr>,
     pub encryption: TunnelEncryption,
 }
 
-/// A back end. `remove`, `forward` and `observe` run in the router's network namespace, and the other methods in the node's.
+/// A tunnel back end. `remove`, `forward` and `observe` run in the router's network namespace, and the other
+/// methods in the node's.
 ///
-/// The node's routes and packet filter encrypt VXLAN and refuse it from strangers. A back end whose packets bypass them has to
-/// refuse strangers itself, and must carry nothing while encryption is on.
+/// The node's routes and packet filter encrypt VXLAN and reject it from non-members. A back end whose packets
+/// bypass them must reject non-members itself, and must carry nothing while encryption is on.
 pub trait TunnelLayer: Debug + Send + Sync {
     /// Which back end this is, or what the server lacks for it.
     fn back_end(&self) -> Result<TunnelBackEnd, Missing>;
-    /// Sets up what all tunnels share, in every round. Returns what somebody had changed; tunnels may then be damaged too.
+    /// Sets up what all tunnels share, in every round. Returns what another program had changed; tunnels may
+    /// then be damaged too.
     fn prepare(&self, _underlay: &Underlay) -> Result<Vec<String>, NetworkError> {
         Ok(vec![])
     }
@@ -80,7 +82,8 @@ pub trait TunnelLayer: Debug + Send + Sync {
     fn remove(&self, links: &[String]) -> Result<(), NetworkError>;
     /// Changes the destinations from `seen` to `wanted`. A frame without a destination is dropped.
     fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError>;
-    /// Reads what exists, whoever made it. The link of a tunnel that is left out is replaced.
+    /// Reads the existing tunnels, whoever created them. A tunnel that is missing from the result has its
+    /// link replaced.
     fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError>;
 }
 
@@ -121,7 +124,7 @@ impl TunnelLayer for Vxlan {
         let rows: Vec<LinkRow> = seen::read("ip", &["-d", "link", "show", "type", "vxlan"])?;
         let tunnels = rows.iter().filter_map(|row| {
             let vxlan = row.vxlan()?;
-            // A device with another port is not what was ordered, and is replaced.
+            // A device with another port differs from the desired state, and is replaced.
             let local = vxlan.local.or(vxlan.local6).filter(|_| vxlan.port == Some(TUNNEL_PORT));
             let local = local.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             Some((row.name().to_owned(), Tunnel { router, id: vxlan.id.unwrap_or(0), local }))

@@ -18,11 +18,11 @@ use crate::{
     settings,
 };
 
-/// What was found for the uplinks of an order.
+/// The interfaces that were found for the desired uplinks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) devices: Devices,
-    /// VLANs that are there for them only.
+    /// VLANs that exist only for the uplinks.
     pub(crate) vlans: BTreeMap<String, Link>,
 }
 
@@ -39,7 +39,7 @@ impl Found {
         found
     }
 
-    /// Floating addresses that cannot be answered for, and what a person can do.
+    /// Fails, with a remedy, if the node cannot answer for some floating IPs.
     pub(crate) fn check(&self, order: &NodeNetwork) -> Result<(), NetworkError> {
         let used = order.routers.values().flat_map(|router| &router.floating);
         let own = order.own.iter().map(|own| (own.address, own.uplink));
@@ -97,7 +97,7 @@ fn device(uplink: &Uplink, rows: &[LinkRow], own: IpAddr) -> Option<(String, Opt
     }
 }
 
-/// Who speaks on an interface.
+/// The identity with which the node sends ARP on an interface.
 pub(crate) fn speaker(device: &str, rows: &[LinkRow], own: IpAddr) -> Option<Speaker> {
     let row = rows.iter().find(|row| row.name() == device)?;
     let ipv4 = |address: IpAddr| match address {
@@ -108,10 +108,10 @@ pub(crate) fn speaker(device: &str, rows: &[LinkRow], own: IpAddr) -> Option<Spe
     Some(Speaker { index: row.index(), mac: row.mac()?, address: address.unwrap_or(Ipv4Addr::UNSPECIFIED) })
 }
 
-/// Lets guests' packets through the server: what comes in at its interfaces may be for them. `devices`: those of uplinks,
-/// which may have no address of the server's.
+/// Enables forwarding on the server's interfaces, because packets arriving there may be for guests. `devices`
+/// are the uplinks' interfaces, which may have no address of the server.
 ///
-/// Gives the interfaces that forwarded nothing before; where the server forwards for everybody, none.
+/// Returns the interfaces on which forwarding was off before. There are none if the server forwards globally.
 pub(crate) fn open_up(
     config: &Config,
     rows: &[LinkRow],
@@ -132,7 +132,7 @@ pub(crate) fn open_up(
             opened.insert(row.name().to_string());
         }
     }
-    // On record first: afterwards nothing tells whose doing it was.
+    // Record the change before making it, because afterwards nothing shows that we made it.
     if opened != before {
         let text: String = opened.iter().map(|name| format!("{name}\n")).collect();
         scp_host::file::write_private(&record, text).map_err(|error| NetworkError::file(&record, &error))?;
@@ -141,23 +141,25 @@ pub(crate) fn open_up(
     Ok(if settings::is("ipv4/ip_forward", "1")? { BTreeSet::new() } else { opened })
 }
 
-/// Of an interface on which floating addresses are answered for.
+/// Configures an interface on which the node answers for floating IPs.
 pub(crate) fn settle(device: &str) -> Result<(), NetworkError> {
-    // Without it the kernel waits for up to 0.8 s before it answers for another.
+    // Without this, the kernel delays proxy ARP replies by up to 0.8 s.
     settings::ensure(&format!("ipv4/neigh/{device}/proxy_delay"), "0")?;
-    // After an address has moved its old node passes packets on, and does not tell senders of the detour.
+    // After an address has moved, its old node forwards packets without sending redirects.
     settings::ensure("ipv4/conf/all/send_redirects", "0")?;
     settings::ensure(&format!("ipv4/conf/{device}/send_redirects"), "0")?;
     settings::ensure(&format!("ipv4/conf/{device}/forwarding"), "1").map(drop)
 }
 
-/// Keeps the server's own floating address out of its ARP requests. A former holder that was cut off would otherwise draw
-/// the neighbours back to itself, without an announcement that the new holder could hear.
+/// Keeps the server's own floating IP out of its ARP requests. Otherwise a former holder that was cut off
+/// would draw the neighbours' traffic back to itself, without an announcement that the new holder could
+/// notice.
 pub(crate) fn settle_own(device: &str) -> Result<(), NetworkError> {
     settings::ensure(&format!("ipv4/conf/{device}/arp_announce"), "2").map(drop)
 }
 
-/// The kernel answers ARP for a local route only where `arp_ignore` is 0. An administrator's other choice is not overruled.
+/// Checks that `arp_ignore` is 0, without which the kernel does not answer ARP for a local route. An
+/// administrator's different setting is not overridden.
 pub(crate) fn check_arp(device: &str) -> Result<(), NetworkError> {
     for name in ["all", device].map(|of| format!("ipv4/conf/{of}/arp_ignore")) {
         if !settings::is(&name, "0")? {

@@ -19,13 +19,13 @@ const ROUTE_GROUPS: u32 = 0x1 | 0x4 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400;
 /// NFNLGRP_NFTABLES is the seventh group.
 const FILTER_GROUPS: u32 = 1 << 6;
 
-/// Of a message: its header, and the place of its type there.
+/// Size of a message's header; the next constant is the offset of the type within it.
 const HEADER: usize = 16;
 const TYPE: usize = 4;
 const NEW_NEIGHBOUR: u16 = 28;
-/// The place of a neighbour's state behind the header.
+/// Offset of a neighbour's state after the header.
 const STATE: usize = 8;
-/// States of neighbours that come and go by themselves (NUD_INCOMPLETE to NUD_PROBE).
+/// Transient neighbour states (NUD_INCOMPLETE to NUD_PROBE).
 const PASSING: u16 = 0x1f;
 
 #[derive(Debug)]
@@ -34,16 +34,16 @@ pub(crate) struct Watch {
     rules: OwnedFd,
 }
 
-/// What changed since it was asked for last.
+/// The changes since the last query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct News {
-    /// Links, and all that hangs on them.
+    /// Whether links, or anything attached to them, have changed.
     pub(crate) links: bool,
     pub(crate) rules: bool,
 }
 
 impl Watch {
-    /// Of the calling thread's network namespace.
+    /// Starts watching the calling thread's network namespace.
     pub(crate) fn begin() -> io::Result<Self> {
         let socket = |protocol, groups| {
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
@@ -71,13 +71,13 @@ fn has_news(socket: &OwnedFd) -> bool {
             Ok((_, length)) => is_new |= matters(&buffer[..length.min(buffer.len())]),
             Err(Errno::AGAIN) => return is_new,
             Err(Errno::INTR) => {}
-            // More happened than there was room for.
+            // The socket's buffer overflowed, so events were lost.
             Err(_) => is_new = true,
         }
     }
 }
 
-/// Whether there is more in it than neighbours that were asked and answered.
+/// Whether the messages contain more than routine neighbour resolution.
 fn matters(mut messages: &[u8]) -> bool {
     while messages.len() >= HEADER {
         let word = |at: usize| u16::from_ne_bytes([messages[at], messages[at + 1]]);

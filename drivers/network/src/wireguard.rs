@@ -26,9 +26,10 @@ use tokio::time::Instant;
 use crate::{Config, Missing, NetworkError, missing, names::WIREGUARD, seen, settings, tools};
 
 const TABLE: &str = "52999";
-/// Before the rules of floating IPs.
+/// Rule priority that precedes the rules of floating IPs.
 const PRIORITY: &str = "520";
-/// The reverse path filter drops everything at an interface without an address. No transit link has this one.
+/// Address of the WireGuard interface, without which the reverse path filter drops everything. No transit
+/// link has this address.
 const ADDRESS: &str = "100.64.0.1/32";
 /// How often a server that lacked WireGuard tries again; each try makes a network namespace.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
@@ -39,7 +40,7 @@ type Peers = BTreeMap<IpAddr, WireGuardKey>;
 pub(crate) struct WireGuard {
     own_address: IpAddr,
     key_file: PathBuf,
-    /// Exists while the device, the rule or a route may exist.
+    /// Marker file that exists while the device, the rule or a route may exist.
     marker: PathBuf,
     key: Option<WireGuardKey>,
     lacked: Option<(Instant, Missing)>,
@@ -58,7 +59,7 @@ fn public_key(private: &str) -> Option<WireGuardKey> {
     Some(WireGuardKey(BASE64.decode(public.trim().as_bytes()).ok()?.try_into().ok()?))
 }
 
-/// A peer may send only from its own address.
+/// Builds the WireGuard configuration, in which a peer may send only from its own address.
 fn configuration(private: &str, peers: &Peers) -> String {
     let mut text = format!("[Interface]\nListenPort = {WIREGUARD_PORT}\nPrivateKey = {}\n", private.trim());
     for (address, key) in peers {
@@ -107,7 +108,7 @@ impl WireGuard {
         })
     }
 
-    /// `ip`, for the family of the tunnels.
+    /// Runs `ip` for the address family of the tunnels.
     fn ip(&self, words: &str) -> Result<String, NetworkError> {
         let family = if self.own_address.is_ipv4() { "-4" } else { "-6" };
         tools::run("ip", &[family].into_iter().chain(words.split(' ')).collect::<Vec<_>>(), "")
@@ -139,7 +140,8 @@ impl WireGuard {
         parts.map(Result::unwrap_or_default).concat()
     }
 
-    /// Sends VXLAN to these peers through WireGuard, and to nobody else. Returns what somebody had changed.
+    /// Sends VXLAN to these peers through WireGuard, and to no others. Returns what another program had
+    /// changed.
     pub(crate) fn ensure(&mut self, own: WireGuardKey, peers: &Peers) -> Result<Vec<String>, NetworkError> {
         let last = self.applied.take();
         let is_touched = last.as_ref().is_some_and(|(_, _, listed)| *listed != self.listing());
@@ -165,7 +167,7 @@ impl WireGuard {
         }
         let private =
             fs::read_to_string(&self.key_file).map_err(|error| NetworkError::file(&self.key_file, &error))?;
-        // Unlike `setconf`, it keeps the sessions of unchanged peers.
+        // Use `syncconf`, because unlike `setconf` it keeps the sessions of unchanged peers.
         tools::run("wg", &["syncconf", WIREGUARD, "/dev/stdin"], &configuration(&private, peers))?;
         let mtu = TunnelEncryption::On.underlay_mtu(self.own_address);
         let link = [
@@ -176,7 +178,7 @@ impl WireGuard {
         self.ip(&format!("route replace default dev {WIREGUARD} table {TABLE}")).map(drop)
     }
 
-    /// VXLAN takes the ordinary route again. The key stays.
+    /// Removes WireGuard, so that VXLAN takes the ordinary route again. The key is kept.
     pub(crate) fn remove(&mut self) -> Result<(), NetworkError> {
         self.applied = None;
         if !self.marker.exists() {
@@ -188,7 +190,7 @@ impl WireGuard {
         if seen::devices()?.contains_key(WIREGUARD) {
             tools::batch("ip", &[format!("link del dev {WIREGUARD}")])?;
         }
-        // It fails if the table does not exist.
+        // The flush fails if the table does not exist.
         let _ = self.ip(&format!("route flush table {TABLE}"));
         fs::remove_file(&self.marker).map_err(|error| NetworkError::file(&self.marker, &error))
     }

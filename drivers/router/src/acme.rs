@@ -57,7 +57,7 @@ pub struct Order {
     is_preauthorized: bool,
 }
 
-/// Both in PEM.
+/// A certificate chain and its key, both in PEM.
 pub struct Issued {
     pub chain: String,
     pub key: String,
@@ -92,7 +92,7 @@ impl Account {
         Ok(Self { inner, credentials: credentials.to_owned() })
     }
 
-    /// A secret: it holds the account's private key.
+    /// Returns the account's credentials. They are secret, because they hold its private key.
     pub fn credentials(&self) -> &str {
         &self.credentials
     }
@@ -143,7 +143,8 @@ impl Account {
 const NO_CHALLENGE: Error = Error::Unsupported("this type of challenge for this name");
 
 impl Order {
-    /// What every router must serve before [`Self::finish`]. None: the CA remembers an earlier proof for this host.
+    /// The challenge that every router must serve before [`Self::finish`]. `None` if the CA remembers an
+    /// earlier proof for this host.
     pub fn challenge(&self) -> Option<&Challenge> {
         self.challenge.as_ref()
     }
@@ -153,7 +154,7 @@ impl Order {
         self.is_preauthorized
     }
 
-    /// Has the CA fetch the challenge, and gets a certificate for a new key.
+    /// Lets the CA fetch the challenge, and obtains a certificate for a new key.
     pub async fn finish(self) -> io::Result<Issued> {
         let Self { mut inner, host, kind, .. } = self;
         let finish = async {
@@ -176,7 +177,7 @@ impl Order {
     }
 }
 
-/// The reason for an invalid order is in its challenge.
+/// Returns the error of a failed challenge, which is the reason for an invalid order.
 async fn failed_challenge(order: &mut instant_acme::Order) -> Option<Problem> {
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await?.ok()?;

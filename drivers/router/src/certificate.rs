@@ -14,12 +14,13 @@ use x509_parser::{
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
-    /// In lower case: host names, wildcards such as `*.example.org`, and IP addresses.
+    /// Host names, wildcards such as `*.example.org`, and IP addresses, in lower case.
     pub hosts: Vec<String>,
     pub not_before: Timestamp,
     pub not_after: Timestamp,
     pub issuer: String,
-    /// The certificates alone, in PEM, the leaf first. Store this one: the uploaded file may hold the key too.
+    /// Only the certificates, in PEM, leaf first. Store this instead of the uploaded file, which may also
+    /// hold the key.
     pub chain: String,
 }
 
@@ -46,7 +47,7 @@ pub fn inspect(chain: &str, key: &str) -> io::Result<CertificateInfo> {
     })
 }
 
-/// The chain of the result starts with the key's certificate.
+/// Loads a certificate and its key. The resulting chain starts with the key's certificate.
 pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
     let certificates = read_certificates(chain)?;
     let key = any_supported_type(&read_key(key)?).map_err(|_| {
@@ -67,7 +68,7 @@ pub fn load(chain: &str, key: &str) -> io::Result<CertifiedKey> {
     Ok(CertifiedKey::new(order.into_iter().chain(rest).map(|it| certificates[it].clone()).collect(), key))
 }
 
-/// At least one.
+/// Reads the certificates, and fails unless there is at least one.
 pub(crate) fn read_certificates(pem: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     let certificates = CertificateDer::pem_slice_iter(tidy(pem).as_bytes())
         .collect::<Result<Vec<_>, _>>()

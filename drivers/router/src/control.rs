@@ -33,7 +33,7 @@ const MESSAGE_BYTES_MAX: u32 = 256 << 20;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub pid: u32,
-    /// Of the configuration's JSON.
+    /// Digest of the configuration's JSON.
     pub digest: String,
     /// The parts of the configuration that are not served, and why.
     pub problems: Vec<String>,

@@ -61,7 +61,8 @@ pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
     (command == SERVE).then(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result = runtime.block_on(serve::run(serde_json::from_str(settings)?));
-        // A write to a hung disk must not keep the process.
+        // Do not wait for blocking tasks, because a write to a hung disk must not keep the process from
+        // exiting.
         runtime.shutdown_background();
         result
     })

@@ -4,34 +4,36 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The request line and all headers of a request.
+/// Maximum size of a request's request line and headers.
 pub(crate) const HEADER_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Client connections in all. Fewer if the process may not open two files for each. Each concurrent HTTP/2 request
-    /// beyond a connection's first counts as one.
+    /// Maximum total number of client connections. It is lower if the process may not open two files for
+    /// each. Each concurrent HTTP/2 request beyond a connection's first counts as one.
     pub connections: usize,
-    /// From one IPv4 address or IPv6 /64. Loopback and trusted proxies are exempt: a proxy stands for many clients.
+    /// Maximum connections from one IPv4 address or IPv6 /64. Loopback and trusted proxies are exempt: a
+    /// proxy stands for many clients.
     pub connections_per_client: usize,
-    /// Beyond so many, the one that has been idle longest is closed with GOAWAY, which fails no request.
+    /// Maximum number of idle HTTP/2 connections. Beyond it, the one idle longest is closed with GOAWAY,
+    /// which fails no request.
     pub idle_http2_connections: usize,
-    /// For the TLS handshake, and for a request's headers.
+    /// Time limit for the TLS handshake, and for a request's headers.
     pub header_time: Duration,
-    /// Between two requests of a connection, and between two pieces of a request's body.
+    /// Idle timeout between two requests of a connection, and between two pieces of a request's body.
     pub idle_time: Duration,
-    /// Until a backend's response starts, and between two pieces of it.
+    /// Time limit until a backend's response starts, and between two pieces of it.
     pub response_time: Duration,
-    /// Without a byte in either direction of a WebSocket or a TCP listener's connection.
+    /// How long a WebSocket or a TCP listener's connection may go without a byte in either direction.
     pub stream_idle_time: Duration,
-    /// For the connections of a process that has been replaced.
+    /// Time limit for draining the connections of a process that has been replaced.
     pub drain_time: Duration,
-    /// Between two checks of a staff session that is in use.
+    /// Interval between checks of a staff session that is in use.
     #[serde(default = "default_recheck_interval")]
     pub recheck_interval: Duration,
 }
 
-/// An `scpd` of release 0.3 can start this program during an upgrade.
+/// Default for settings from an `scpd` of release 0.3, which can start this program during an upgrade.
 fn default_recheck_interval() -> Duration {
     Duration::from_secs(45)
 }

@@ -9,7 +9,8 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use scp_host::gateway::Stream;
 
-/// Enough for an ordinary page, so that the application logs no broken connection. An endless response is cut off.
+/// Maximum size of a response that is read. It covers an ordinary page, so that the application logs no
+/// broken connection. An endless response is cut off.
 const BODY_BYTES_MAX: usize = 1 << 20;
 const BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(200);
 

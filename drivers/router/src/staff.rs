@@ -11,10 +11,10 @@ use tokio::{
 use crate::control;
 
 const SOCKET: &str = "staff.sock";
-/// Covers a restart of `scpd`.
+/// Connection timeout, which covers a restart of `scpd`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Longer than `scpd` waits for the directory.
+/// Reply timeout, which is longer than `scpd` waits for the directory.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Binds the socket in the router's run directory. Only root can open it.
@@ -30,7 +30,7 @@ pub fn listen(run: &Path) -> io::Result<UnixListener> {
 
 /// Reads the request of an accepted connection.
 pub async fn receive(stream: &mut UnixStream) -> io::Result<Request> {
-    // The socket had the permissions of the umask for a moment.
+    // Check the peer's user, because the socket briefly had the umask's permissions after it was created.
     if stream.peer_cred()?.uid() != rustix::process::geteuid().as_raw() {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
@@ -41,7 +41,7 @@ pub async fn reply(stream: &mut UnixStream, reply: &Reply) -> io::Result<()> {
     timeout(REPLY_TIMEOUT, control::send(stream, reply)).await?
 }
 
-/// The caller sets the timeout.
+/// Sends a request to `scpd`. The caller sets the timeout.
 pub(crate) async fn request(run: &Path, request: &Request) -> io::Result<Reply> {
     let started = Instant::now();
     let mut stream = loop {

@@ -37,7 +37,7 @@ pub struct BackendStats {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Health {
-    /// Not checked yet. It gets requests.
+    /// The backend has not been checked yet, and gets requests.
     #[default]
     Unknown,
     Healthy,

@@ -30,22 +30,22 @@ use crate::{
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// After a new program has failed to take over.
+/// Retry delay after a new binary has failed to take over.
 const UPGRADE_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Starts the names of the pid files of processes that have been replaced and finish their connections.
+/// Name prefix of the PID files of replaced processes that are finishing their connections.
 const RETIRED: &str = "retired-";
 
 #[derive(Debug, Clone)]
 pub struct Config {
     /// A program that passes its arguments to [`crate::run`].
     pub program: PathBuf,
-    /// For the socket, the pid files and the process's own log.
+    /// Directory for the socket, the pid files and the process's own log.
     pub run: PathBuf,
-    /// Access logs are `OWNER_ID/router.log` in it.
+    /// Directory of the access logs, which are at `OWNER_ID/router.log`.
     pub logs: PathBuf,
     pub identity: PathBuf,
     pub me: NodeId,
-    /// Of all nodes' gateways.
+    /// The port of every node's gateway.
     pub gate_port: u16,
 }
 
@@ -109,7 +109,7 @@ impl Router {
         self.state.lock().await.must_be_replaced = true;
     }
 
-    /// Empty while no process runs.
+    /// Returns the router's statistics, which are empty while no process runs.
     pub async fn stats(&self) -> io::Result<Stats> {
         if self.process().pid().is_none() {
             return Ok(Stats::default());
@@ -167,7 +167,7 @@ impl Router {
             return Ok(None);
         }
         let retired = self.config.run.join(format!("{RETIRED}{}.pid", old.as_raw_nonzero()));
-        // The file's age is the time for which the process has been draining.
+        // Touch the file, because its age measures how long the process has been draining.
         fs::File::open(&file)?.set_modified(std::time::SystemTime::now())?;
         fs::rename(&file, &retired)?;
         match self.start().await {
@@ -203,7 +203,7 @@ impl Router {
             let pid = router.pid()?.as_raw_nonzero().get().unsigned_abs();
             let mut stream = control::request(&self.config.run, "status").await.ok()?;
             let status: Status = control::receive(&mut stream).await.ok()?;
-            // During a takeover the previous process answers.
+            // Check the pid, because during a takeover the previous process still answers.
             (status.pid == pid).then_some(status)
         };
         timeout(patience, router.until_ready(POLL_INTERVAL, request)).await.ok()?.ok()
@@ -223,7 +223,8 @@ impl Router {
         ignore_missing(fs::remove_file(control::socket(&self.config.run)))
     }
 
-    /// Forgets replaced processes that have ended, and ends those that are overdue, or all.
+    /// Forgets replaced router processes that have exited, and kills those that are overdue, or all of them
+    /// if `all` is set.
     async fn reap_retired(&self, all: bool) -> io::Result<()> {
         for entry in fs::read_dir(&self.config.run).into_iter().flatten().flatten() {
             if !entry.file_name().to_string_lossy().starts_with(RETIRED) {

@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use crate::{Bind, Custom, IDS, Sandbox, USER, root::PIECES, seccomp};
 
-/// Reaps what others leave behind, and does nothing else.
+/// Script of the first process, which only reaps orphans.
 const FIRST: &str = "while [ -x /bin/sleep ]; do sleep 3600 & wait; done";
 const PROCESSES_MAX: u64 = 2_000;
 const FILES_MAX: u64 = 16_384;
-/// In microseconds: what a share of a processor is counted in.
+/// The period, in microseconds, over which a CPU share is measured.
 const PERIOD: u64 = 100_000;
 const HIDDEN: [&str; 11] = [
     "acpi",
@@ -36,7 +36,7 @@ fn mount(to: &str, kind: &str, from: &str, options: &[&str]) -> Value {
     json!({ "destination": to, "type": kind, "source": from, "options": options })
 }
 
-/// What all kinds of sandbox have.
+/// Settings common to all kinds of sandbox.
 struct Common<'a> {
     name: &'a str,
     first_id: u32,
@@ -61,7 +61,7 @@ fn kernel_mounts(memory_mib: u64) -> Vec<Value> {
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620"],
         ),
-        // PostgreSQL's parallel queries need it.
+        // PostgreSQL's parallel queries need `/dev/shm`.
         mount(
             "/dev/shm",
             "tmpfs",
@@ -75,7 +75,7 @@ fn kernel_mounts(memory_mib: u64) -> Vec<Value> {
 fn bind(from: &Path, to: &str) -> Vec<Value> {
     let mut mounts = vec![mount(to, "bind", &from.to_string_lossy(), &READ_ONLY)];
     if to == "/usr" {
-        // Whatever the administrator put there is not for tenants.
+        // Hide `/usr/local`: what the administrator put there is not for tenants.
         mounts.push(mount("/usr/local", "tmpfs", "tmpfs", &["ro", "size=4k"]));
     }
     mounts
@@ -83,7 +83,7 @@ fn bind(from: &Path, to: &str) -> Vec<Value> {
 
 fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     let tree = &sandbox.root.tree;
-    // Debian mounts /run with this flag, which a user namespace cannot drop.
+    // Keep `noexec` if it is set, because Debian mounts /run with it and a user namespace cannot drop it.
     let is_noexec = statvfs(&sandbox.data).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::NOEXEC));
     let mut mounts = kernel_mounts(sandbox.memory_mib);
     mounts.extend([
@@ -107,8 +107,8 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     mounts
 }
 
-/// Controllers of a node whose kernel has but the new hierarchy hang below its root: below `scpd`, which has processes of its
-/// own, there can be none.
+/// Returns a sandbox's cgroup path. With only cgroup v2 it is directly below the root, because the group of
+/// `scpd` has its own processes and so cannot have children with controllers.
 fn group(name: &str) -> String {
     let has_controllers = std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers");
     match has_controllers.is_ok_and(|text| !text.trim().is_empty()) {
@@ -131,13 +131,13 @@ pub(crate) fn resources(memory_mib: u64, vcpus: u64) -> Value {
     })
 }
 
-/// Forbids swap, and sets an I/O weight in proportion to the vCPUs. These limits are not in [`resources`], because runc refuses
-/// to start a sandbox on a kernel that lacks one of them.
+/// Forbids swap, and sets an I/O weight in proportion to the vCPUs. These limits are not in [`resources`],
+/// because runc refuses to start a sandbox on a kernel that lacks one of them.
 pub(crate) fn limit_swap_and_io(first: Pid, resources: &Value) {
     if let Some((group, bytes)) = ControlGroup::of(first, "memory").zip(resources["memory"]["limit"].as_u64())
     {
         group.set(&["memory.swap.max"], 0);
-        // Version 1 limits the sum of memory and swap.
+        // cgroup v1 limits the sum of memory and swap.
         group.set(&["memory.memsw.limit_in_bytes"], bytes);
     }
     if let Some((group, quota)) = ControlGroup::of(first, "blkio").zip(resources["cpu"]["quota"].as_u64()) {
@@ -161,7 +161,7 @@ pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {
     config["root"]["readonly"] = false.into();
     config["hostname"] = json!(sandbox.hostname);
     config["process"]["args"] = json!(sandbox.first_process);
-    // runc is started in it: see `Sandboxes::runc_in`.
+    // Omit the network namespace, because runc itself is started in it: see `Sandboxes::runc_in`.
     if let Some(namespaces) = config["linux"]["namespaces"].as_array_mut() {
         namespaces.retain(|namespace| namespace["type"] != "network");
     }

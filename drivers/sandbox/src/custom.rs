@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::{Sandboxes, config, said};
 
-/// What an image's entry point needs to prepare its files and to become another user. Docker also grants `MKNOD`, `NET_RAW`,
-/// `SETFCAP`, `SYS_CHROOT` and `AUDIT_WRITE`.
+/// The capabilities that an image's entry point needs to prepare its files and to become another user. Docker
+/// also grants `MKNOD`, `NET_RAW`, `SETFCAP`, `SYS_CHROOT` and `AUDIT_WRITE`.
 const ROOT_CAPABILITIES: [&str; 9] = [
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -21,10 +21,10 @@ const ROOT_CAPABILITIES: [&str; 9] = [
     "CAP_NET_BIND_SERVICE",
 ];
 
-/// A sandbox with the limits of [`crate::Sandbox`], and other contents.
+/// A sandbox with the same limits as [`crate::Sandbox`], but with a root directory that the caller provides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Custom {
-    /// Unique on this machine: letters, digits and dashes.
+    /// Name that is unique on this machine, made of letters, digits and dashes.
     pub name: String,
     pub hostname: String,
     /// The first of its [`crate::IDS`] user ids.
@@ -52,18 +52,18 @@ pub struct Bind {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Process {
     pub arguments: Vec<String>,
-    /// Complete.
+    /// The complete environment.
     pub environment: BTreeMap<String, String>,
     pub directory: String,
     pub user: User,
 }
 
-/// Ids within a sandbox.
+/// User and group ids within a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub uid: u32,
     pub gid: u32,
-    /// The supplementary ones.
+    /// Supplementary groups.
     pub groups: Vec<u32>,
 }
 
@@ -89,20 +89,21 @@ impl Process {
 /// Where the output of a process goes.
 #[derive(Debug)]
 pub enum Output {
-    /// Both streams. The process has no input.
+    /// Both stdout and stderr go to this pipe. The process has no input.
     Pipe(OwnedFd),
-    /// To a new terminal, whose master runc sends to the Unix socket at this path.
+    /// Output goes to a new terminal, whose master runc sends to the Unix socket at this path.
     Terminal(PathBuf),
 }
 
 impl Sandboxes {
-    /// Creates the sandbox, in place of one with its name. Returns its first process.
+    /// Creates the sandbox, replacing any with the same name. Returns its first process.
     pub async fn create(&self, sandbox: &Custom) -> io::Result<Pid> {
         self.replace(&sandbox.name, &config::custom(sandbox)?, Some(&sandbox.network)).await
     }
 
-    /// The same with `process` as PID 1, in place of [`Custom::first_process`]. It waits for [`Self::start_first`], and the
-    /// sandbox ends with it. The caller has to wait for it as for one from [`Self::spawn`].
+    /// Creates the sandbox with `process` as PID 1, in place of [`Custom::first_process`]. The process waits
+    /// for [`Self::start_first`], and the sandbox ends with it. The caller has to wait for it as for one from
+    /// [`Self::spawn`].
     pub async fn create_for(&self, sandbox: &Custom, process: &Process, output: OwnedFd) -> io::Result<Pid> {
         let mut config = config::custom(sandbox)?;
         process.describe(&mut config["process"]);
@@ -117,10 +118,11 @@ impl Sandboxes {
         let mut described = config["process"].take();
         process.describe(&mut described);
         described["terminal"] = matches!(output, Output::Terminal(_)).into();
-        // Only root can read it: the environment has passwords.
+        // Only root can read this file, because the environment contains passwords.
         let mut file = tempfile::NamedTempFile::new_in(&dir)?;
         serde_json::to_writer(&mut file, &described)?;
-        // A terminal and a health check can start at the same time.
+        // Use a separate directory for each call, because a terminal and a health check can start at the same
+        // time.
         let own = tempfile::tempdir_in(&dir)?;
         let (pid, log) = (own.path().join("exec.pid"), own.path().join("exec.log"));
         scp_host::file::write_private(&log, "")?;

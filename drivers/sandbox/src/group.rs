@@ -14,10 +14,11 @@ use rustix::process::Pid;
 pub struct Group(Vec<File>);
 
 impl Group {
-    /// That of a sandbox's first process.
+    /// The group of a sandbox's first process.
     pub fn of(first: Pid) -> io::Result<Self> {
         let open = |name| File::open(format!("/proc/{}/root/sys/fs/cgroup/{name}", first.as_raw_nonzero()));
-        // Version 1 has a mount for each controller, to which no path leads once the sandbox has ended.
+        // Open each controller now: cgroup v1 has a mount for each, and no path leads to them once the
+        // sandbox has ended.
         let controllers = ["pids", "memory", "cpuacct"].into_iter().flat_map(open);
         Ok(Self([open("")?].into_iter().chain(controllers).collect()))
     }
@@ -52,7 +53,7 @@ impl Group {
             .map(Duration::from_micros)
     }
 
-    /// All its processes, by the caller's numbers.
+    /// All processes of the group, with their PIDs in the caller's namespace.
     pub fn processes(&self) -> Vec<Pid> {
         let list = self.read("cgroup.procs").unwrap_or_default();
         list.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)).collect()

@@ -49,36 +49,37 @@ pub use self::{
     root::Root,
 };
 
-/// So many user ids each sandbox has.
+/// Number of user ids of each sandbox.
 pub const IDS: u32 = 1 << 16;
-/// Who a program is inside by default. Not root: PostgreSQL refuses to be that, mapped or not.
+/// The default user inside a sandbox. Not root, because PostgreSQL refuses to run as root, mapped or not.
 pub const USER: u32 = 1000;
 
-/// In a sandbox's directory: leads to the network namespace that it was given.
+/// A link in a sandbox's directory to the network namespace that it was given.
 const NETWORK_LINK: &str = "network";
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// A client shows no progress while its server executes one statement, such as the check of a large table.
+/// Stall limit of a database client, which shows no progress while its server executes one statement, such as
+/// the check of a large table.
 const CLIENT_LIMIT: Limit = Limit::Stall(Duration::from_secs(6 * 3600));
 
-/// What a sandbox is to be.
+/// The desired state of a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
-    /// Unique on this machine: letters, digits and dashes.
+    /// Name that is unique on this machine, made of letters, digits and dashes.
     pub name: String,
     /// The first of its [`IDS`] user ids.
     pub first_id: u32,
     pub memory_mib: u64,
     pub vcpus: u64,
     pub root: Root,
-    /// A directory of the node that is `/data` inside: all that lasts.
+    /// Directory of the node that is mounted as `/data`. It is the sandbox's only persistent storage.
     pub data: PathBuf,
 }
 
 /// The sandboxes of a node.
 #[derive(Debug, Clone)]
 pub struct Sandboxes {
-    /// Gone with the server, as its processes are.
+    /// Runtime directory. Like the processes, it does not survive a reboot.
     pub run: PathBuf,
 }
 
@@ -91,8 +92,9 @@ impl Sandboxes {
         self.with_state(Command::new("runc"))
     }
 
-    /// For creating a sandbox and starting its processes. Those of a [`Custom`] sandbox inherit their network namespace from
-    /// runc, because `runc exec` before 1.2 cannot enter one that the sandbox's user namespace does not own.
+    /// The runc command for creating a sandbox and starting its processes. Those of a [`Custom`] sandbox
+    /// inherit their network namespace from runc, because `runc exec` before 1.2 cannot enter one that the
+    /// sandbox's user namespace does not own.
     fn runc_in(&self, name: &str) -> io::Result<Command> {
         match fs::read_link(self.dir(name).join(NETWORK_LINK)) {
             Ok(network) => {
@@ -122,7 +124,8 @@ impl Sandboxes {
         Group::of(self.find(name)?).ok()?.oom_kills()
     }
 
-    /// Whether the sandbox is there with other limits for memory or processors. They stay until it is removed.
+    /// Whether the sandbox exists with different memory or processor limits. Those stay in force until it is
+    /// removed.
     pub fn has_other_limits(&self, sandbox: &Sandbox) -> bool {
         let Some(config) = self.config(&sandbox.name) else { return false };
         let (has, wanted) =
@@ -141,18 +144,18 @@ impl Sandboxes {
         Some(Root { tree: Path::new(usr["source"].as_str()?).parent()?.into() })
     }
 
-    /// The roots of all those sandboxes.
+    /// The roots of all sandboxes that `ensure` has created.
     pub fn roots(&self) -> Vec<Root> {
         let entries = fs::read_dir(&self.run).into_iter().flatten().flatten();
         entries.filter_map(|entry| self.root_of(entry.file_name().to_str()?)).collect()
     }
 
-    /// Has it there, with nothing in it but what was started before.
+    /// Ensures that the sandbox exists. It contains only what was started in it before.
     pub async fn ensure(&self, sandbox: &Sandbox) -> io::Result<Pid> {
         self.ensure_with(sandbox, &[], &[]).await
     }
 
-    /// The same with further files of the node, below `/run`. `binds` are read-only.
+    /// Like `ensure`, with additional files of the node mounted below `/run`. `binds` are read-only.
     pub async fn ensure_with(&self, sandbox: &Sandbox, binds: &[Bind], writable: &[Bind]) -> io::Result<Pid> {
         pending::wait(&self.dir(&sandbox.name)).await?;
         if let Some(pid) =
@@ -183,7 +186,8 @@ impl Sandboxes {
         self.register(name, config)
     }
 
-    /// The first process waits for [`Self::start_first`]. By default its output goes to the sandbox's log.
+    /// Creates a sandbox whose first process waits for [`Self::start_first`]. By default its output goes to
+    /// the sandbox's log.
     async fn create_waiting(
         &self,
         name: &str,
@@ -198,7 +202,7 @@ impl Sandboxes {
         if let Some(network) = network {
             std::os::unix::fs::symlink(network, dir.join(NETWORK_LINK))?;
         }
-        // Only root can read it: the environment of the first process may have passwords.
+        // Only root can read this file, because the environment of the first process may contain passwords.
         let file = fs::File::options().write(true).create_new(true).mode(0o600).open(dir.join("config.json"));
         file?.write_all(&serde_json::to_vec_pretty(config)?)?;
         let mut log = OwnedFd::from(scp_host::file::create_private(&dir.join("log"))?);
@@ -209,7 +213,8 @@ impl Sandboxes {
             log = output;
         }
         create.arg("create").arg("--bundle").arg(&dir).arg("--pid-file").arg(&raw).arg(name);
-        // Its first process keeps these open, and would keep ours.
+        // Send the output to the log, not to pipes, because the sandbox's first process would keep our pipes
+        // open.
         create.stdout(log.try_clone()?).stderr(log);
         let done = pending::complete(&dir, async move { status(&mut create).await }).await?;
         if !done.success() {
@@ -233,7 +238,8 @@ impl Sandboxes {
         Ok(first)
     }
 
-    /// A program inside, described in a file that only we read: on a command line everybody sees passwords.
+    /// Builds the command that runs a program in the sandbox. The program is described in a private file,
+    /// because passwords on a command line are visible to everybody.
     fn exec(
         &self,
         name: &str,
@@ -255,7 +261,8 @@ impl Sandboxes {
         Ok((command, file))
     }
 
-    /// Runs a program inside to its end, or until it stops making progress. An error has its last message.
+    /// Runs a program in the sandbox until it exits or stops making progress. An error contains its last
+    /// message.
     pub async fn run(
         &self,
         name: &str,
@@ -266,7 +273,7 @@ impl Sandboxes {
         checked(command.kill_on_drop(true)).await
     }
 
-    /// The same for a program that may wait hours for a server.
+    /// Runs a program in the sandbox that may wait hours for a server.
     pub async fn run_client(
         &self,
         name: &str,
@@ -277,7 +284,7 @@ impl Sandboxes {
         well(scp_host::program::output(command.kill_on_drop(true), CLIENT_LIMIT).await?)
     }
 
-    /// As [`Self::run_client`], for a program that reads and writes a file or a connection.
+    /// Like [`Self::run_client`], for a program that reads and writes a file or a connection.
     pub async fn pass(
         &self,
         name: &str,
@@ -292,7 +299,7 @@ impl Sandboxes {
         well(scp_host::program::wait(child, CLIENT_LIMIT).await?).map(drop)
     }
 
-    /// Starts a program that goes on by itself. What it says is appended to `log`.
+    /// Starts a detached program. Its output is appended to `log`.
     pub async fn start(&self, name: &str, program: &[&str], pid: &Path, log: &Path) -> io::Result<()> {
         let log = fs::File::options().create(true).append(true).mode(0o600).open(log)?;
         let raw = self.dir(name).join("exec.pid");
@@ -311,12 +318,12 @@ impl Sandboxes {
         pending::complete(&self.dir(name), start).await
     }
 
-    /// Ends all of it by force. Whether it is there or not, it is not afterwards.
+    /// Kills and removes the sandbox. A missing sandbox is not an error.
     pub async fn remove(&self, name: &str) -> io::Result<()> {
         pending::wait(&self.dir(name)).await?;
         let pid = self.dir(name).join("pid");
         if let Some(first) = process::find(&pid) {
-            // Its other processes go with the first.
+            // The sandbox's other processes end with the first.
             let _ = kill_process(first, Signal::KILL);
             let gone = async {
                 while process::find(&pid).is_some() {
@@ -333,7 +340,7 @@ impl Sandboxes {
     }
 }
 
-/// Reads a pid file of runc, which creates it for everybody.
+/// Reads a PID file of runc, which creates it world-readable.
 fn read_pid(file: &Path) -> io::Result<u32> {
     fs::set_permissions(file, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     fs::read_to_string(file)?.trim().parse().map_err(io::Error::other)
@@ -344,7 +351,7 @@ fn said(log: &Path, otherwise: &str) -> io::Error {
     io::Error::other(last_words(&log).unwrap_or_else(|| otherwise.to_owned()))
 }
 
-/// The last line that says something; of runc's, which begin with the time, what it means.
+/// The last non-empty line. For runc's lines, which start with the time, only the message.
 fn last_words(text: &str) -> Option<String> {
     // libpq continues a message on lines that start with a tab.
     let lines = || text.lines().filter(|line| !line.trim().is_empty());
@@ -353,7 +360,7 @@ fn last_words(text: &str) -> Option<String> {
     Some(meant.replace("\\\"", "\""))
 }
 
-/// What a program said, if it ended well.
+/// Runs a program, and returns its output if it succeeded.
 async fn checked(command: &mut Command) -> io::Result<String> {
     well(scp_host::program::output(command, Limit::PROGRESS).await?)
 }

@@ -13,12 +13,13 @@ use crate::USER;
 /// Where the programs of a sandbox come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    /// A system with all its programs below `usr`, `sh` and `sleep` among them. That and a few files of its `etc` are seen.
+    /// A system tree with all its programs below `usr`, including `sh` and `sleep`. The sandbox sees `usr`
+    /// and a few files of `etc`.
     pub tree: PathBuf,
 }
 
 impl Root {
-    /// Ends the name of the link to a revision that lacks its engine.
+    /// Name suffix of the link to a revision that lacks its engine.
     pub const REFUSED: &str = ".refused";
 
     /// The packages that are installed on the node.
@@ -37,7 +38,7 @@ impl Root {
     }
 }
 
-/// With the modes that runc gives to what is mounted there.
+/// Directories, with the modes that runc gives to what is mounted on them.
 const DIRECTORIES: [(&str, u32); 12] = [
     ("data", 0o755),
     ("dev", 0o755),
@@ -53,7 +54,7 @@ const DIRECTORIES: [(&str, u32); 12] = [
     ("var/tmp", 0o1777),
 ];
 const LINKS: [&str; 4] = ["bin", "sbin", "lib", "lib64"];
-/// What programs need of their root's `/etc`.
+/// The parts of their root's `/etc` that programs need.
 pub(crate) const PIECES: [&str; 8] = [
     "alternatives",
     "ssl/certs",
@@ -108,7 +109,7 @@ pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
     ];
     for (name, text) in files {
         let path = root.join("etc").join(name);
-        // Sandboxes that run may be reading it.
+        // Write only on a change, because running sandboxes may be reading the file.
         if fs::read_to_string(&path).ok().as_ref() != Some(&text) {
             fs::write(path, text)?;
         }

@@ -7,7 +7,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 const LIST: &str = "/usr/share/containers/seccomp.json";
-/// `clone3` hides its flags from the filter; without it programs use `clone`.
+/// System calls that are reported as not implemented. `clone3` hides its flags from the filter, and without
+/// it programs fall back to `clone`.
 const NOT_KNOWN: [&str; 5] = ["clone", "clone3", "io_uring_setup", "io_uring_enter", "io_uring_register"];
 const REFUSED: [&str; 11] = [
     "unshare",

@@ -22,7 +22,8 @@ use tokio::{
 };
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that has failed holds its lock for so long. By then its router has discarded the writes that it could not deliver.
+/// How long a failed node keeps its lock. By then its router has discarded the writes that it could not
+/// deliver.
 const SILENCE_MAX: Duration = crate::LEASE_TIME;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -59,7 +60,7 @@ async fn grant(mut client: TcpStream, locks: Arc<Locks>) -> io::Result<()> {
     }
 }
 
-/// Dropping it releases the lock.
+/// A held append lock. Dropping it releases the lock.
 pub struct AppendLock(UnixStream);
 
 impl AppendLock {

@@ -27,7 +27,7 @@ pub const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A new connection. It is aborted when its last descriptor is closed.
+/// Opens a new FUSE connection, which is aborted when its last descriptor is closed.
 pub fn open_device() -> io::Result<OwnedFd> {
     let device = fs::File::options().read(true).write(true).open("/dev/fuse");
     device.map(OwnedFd::from).map_err(|error| io::Error::other(format!("cannot open /dev/fuse: {error}")))
@@ -36,7 +36,7 @@ pub fn open_device() -> io::Result<OwnedFd> {
 /// A FUSE process and its mount.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Daemon {
-    /// Its pid file, log and probe socket differ from this in their extensions.
+    /// Base path of the daemon's pid file, log and probe socket, which differ in their extensions.
     pub files: PathBuf,
     pub mount_point: PathBuf,
 }
@@ -54,7 +54,8 @@ impl Daemon {
         self.files.with_extension("sock")
     }
 
-    /// In the process: mounts, and serves until the connection is aborted. `options` are the kernel's.
+    /// Runs in the daemon's process: mounts, and serves until the connection is aborted. `options` are passed
+    /// to the kernel.
     pub fn serve(
         &self,
         device: OwnedFd,
@@ -67,7 +68,8 @@ impl Daemon {
         rustix::mount::mount("scp-share", &self.mount_point, "fuse.scp-share", flags, options.as_c_str())?;
         ignore_missing(fs::remove_file(self.socket()))?;
         let probes = UnixListener::bind(self.socket())?;
-        // Not through the mount: a caller of that cannot give up, and would wait for the share's server too.
+        // Answer probes on a socket. A probe through the mount could not be cancelled, and would also wait
+        // for the share's server.
         std::thread::spawn(move || {
             probes.incoming().flatten().for_each(|mut probe| drop(probe.write(b"\n")))
         });
@@ -99,13 +101,13 @@ impl Daemon {
     pub async fn end(&self) -> io::Result<()> {
         abort_and_unmount(&self.mount_point)?;
         self.process().kill().await?;
-        // It may have been about to mount.
+        // Unmount again, because the daemon may have been about to mount.
         abort_and_unmount(&self.mount_point)
     }
 }
 
-/// A forced unmount aborts the connection, as a write to `/sys/fs/fuse/connections/N/abort` does. It needs no fusectl, and
-/// cannot hit another connection that has been given the same number.
+/// Aborts the FUSE connection by a forced unmount. Unlike a write to `/sys/fs/fuse/connections/N/abort`, that
+/// needs no fusectl, and cannot hit another connection that has reused the number.
 fn abort_and_unmount(path: &Path) -> io::Result<()> {
     match rustix::mount::unmount(path, UnmountFlags::FORCE | UnmountFlags::DETACH) {
         Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),

@@ -59,12 +59,12 @@ pub use self::server::{
     local::Local,
 };
 
-/// A client that is silent for so long loses its locks.
+/// A client that is silent for this long loses its locks.
 const LEASE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// What handles [`run`].
+    /// The program that handles [`run`].
     pub program: PathBuf,
     /// A directory that does not outlive a boot.
     pub run: PathBuf,
@@ -76,7 +76,7 @@ pub struct Config {
 #[derive(Debug, Clone)]
 pub struct Server {
     pub volume: ResourceId,
-    /// The head's.
+    /// The head's epoch.
     pub epoch: Epoch,
     pub size_mib: u64,
     /// Where the head serves NBD.
@@ -91,15 +91,16 @@ pub enum LocalUse {
     None,
     /// Clients use the application's files too.
     Also,
-    /// No client does, so changes of names in the application's directory need not be durable when they return.
+    /// No client uses the application's files, so name changes in its directory need not be durable when they
+    /// return.
     Only,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Equal to the total when clients can write no more.
+    /// Used space, which equals the total when clients can write no more.
     pub used_bytes: u64,
-    /// Less than the volume's size, by the file system's own structures.
+    /// Total space, which is the volume's size minus the file system's own structures.
     pub total_bytes: u64,
     pub used_inodes: u64,
     pub total_inodes: u64,
@@ -164,14 +165,14 @@ fn tool(command: &mut Command) -> io::Result<()> {
     scp_host::program::blocking::run(command).map(drop)
 }
 
-/// The logs are in memory, and what VMs send can make ganesha write to its own.
+/// Limits the size of the logs. They are in memory, and requests from VMs can make ganesha log.
 fn bound_logs(dir: &Path) {
     if let Err(error) = scp_host::process::bound_logs(dir) {
         tracing::debug!(%error, "cannot rotate a share's logs");
     }
 }
 
-/// Differs between calls and processes. Not for secrets.
+/// Returns a number that differs between calls and processes. Not suitable for secrets.
 fn random() -> u32 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(()) as u32

@@ -28,7 +28,8 @@ use crate::fuse::TRANSFER_BYTES_MAX;
 
 const REPLY_BYTES_MAX: usize = 2 * TRANSFER_BYTES_MAX as usize;
 const MOUNTPROC3_MNT: u32 = 1;
-/// A server may have dropped a call. After this time it is asked to end the connection.
+/// How long to wait for the replies on a closed connection, since the server may have dropped a call. After
+/// that, the server is asked to end the connection.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
 
 /// Whether a call changes the share.
@@ -49,13 +50,13 @@ pub fn is_change(procedure: NFS_PROGRAM) -> bool {
     )
 }
 
-/// The calls that wait for a reply, by transaction id. None: the connection is closed.
+/// The calls that wait for a reply, by transaction ID. `None` if the connection is closed.
 type Waiting = Mutex<Option<HashMap<u32, oneshot::Sender<Vec<u8>>>>>;
 
 pub struct Connection {
     requests: mpsc::UnboundedSender<Vec<u8>>,
     waiting: Arc<Waiting>,
-    /// The changes that the server may still carry out, by transaction id.
+    /// The changes that the server may still execute, by transaction id.
     changes: watch::Sender<HashSet<u32>>,
     task: AbortHandle,
 }
@@ -145,7 +146,8 @@ impl Connection {
         Ok(R::unpack(&mut results.as_slice()).map_err(io::Error::other)?.0)
     }
 
-    /// `called`: the program, its version and the procedure. `pack` appends `size` bytes of arguments.
+    /// Sends a call and waits for its reply. `called` is the program, its version and the procedure. `pack`
+    /// appends `size` bytes of arguments.
     async fn exchange(
         &self,
         called: [u32; 3],
@@ -154,7 +156,8 @@ impl Connection {
         pack: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
         let [prog, vers, proc] = called;
-        // Unique across connections: the server's cache of replies may take a new connection for an earlier one.
+        // Transaction ids are unique across connections, because the server's reply cache may mistake a new
+        // connection for an earlier one.
         static NEXT_ID: std::sync::LazyLock<AtomicU32> = std::sync::LazyLock::new(|| crate::random().into());
         let xid = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let (cred, verf) = (opaque_auth::auth_unix(&rpc::auth_unix::default()), opaque_auth::default());

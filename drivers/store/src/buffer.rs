@@ -24,7 +24,7 @@ impl Buffer {
         Self { memory, start }
     }
 
-    /// An empty buffer that can grow to so many bytes without moving.
+    /// An empty buffer that can grow to `bytes` without moving.
     fn with_capacity(bytes: usize) -> Self {
         let mut memory = Vec::<u8>::with_capacity(bytes + ALIGNMENT - 1);
         let start = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT;
@@ -32,7 +32,7 @@ impl Buffer {
         Self { memory, start }
     }
 
-    /// Reads exactly so many bytes, into memory that is not cleared first.
+    /// Reads exactly `bytes` bytes, into memory that is not cleared first.
     pub async fn read_from(from: impl AsyncRead + Unpin, bytes: usize) -> io::Result<Self> {
         let (mut buffer, mut from) = (Self::with_capacity(bytes), from.take(bytes as u64));
         while buffer.len() < bytes {

@@ -22,7 +22,7 @@ pub struct Cipher {
 }
 
 impl Cipher {
-    /// The first half of the key encrypts data, and the second half encrypts tweaks.
+    /// Creates a cipher. The first half of the key encrypts data, and the second half encrypts tweaks.
     pub fn new(key: &[u8; 64]) -> Self {
         let half = |bytes: &[u8]| Aes256::new_from_slice(bytes).expect("half of the key has 32 bytes");
         Self { data: half(&key[..32]), tweak: half(&key[32..]) }
@@ -42,7 +42,8 @@ impl Cipher {
         }
     }
 
-    /// A sector of zeros is a hole, and stays zero. After a power cut, a block can have both holes and ciphertext.
+    /// Decrypts a block. A sector of zeros is a hole, and stays zero. After a power cut, a block can have
+    /// both holes and ciphertext.
     pub(crate) fn decrypt(&self, block: u64, bytes: &mut [u8]) {
         for (block, bytes) in (block..).zip(bytes.chunks_exact_mut(BLOCK)) {
             let are_holes: [bool; SECTORS] =

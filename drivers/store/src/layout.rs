@@ -27,9 +27,9 @@ const MAGIC: u64 = u64::from_le_bytes(*b"scpstore");
 const VERSION: u64 = 1;
 const TABLE_END: u64 = 64 << 20;
 const GROUP_REGIONS: u64 = 32;
-/// A region has so many parts, of 64 KiB. The number of a part fits in a byte.
+/// Number of 64 KiB parts in a region. The index of a part fits in a byte.
 const REGION_PARTS: u64 = 256;
-/// Numbers in a sector, before its checksum.
+/// Count of numbers stored in a sector, before its checksum.
 const SECTOR_NUMBERS: usize = SECTOR / 8 - 1;
 pub(crate) const TABLE_PAGE_REGIONS: usize = SECTOR_NUMBERS * (BLOCK / SECTOR);
 pub(crate) const PAGE_ENTRIES: usize = BLOCK / 8;
@@ -48,23 +48,23 @@ pub struct Header {
     pub region_bytes: u64,
     /// [`Cipher::fingerprint`], or 0 if the data is not encrypted.
     pub key: u64,
-    /// Rises with each write of the header. An earlier copy of the file has a lower one.
+    /// Counter that increases with each write of the header. An earlier copy of the file has a lower value.
     pub generation: u64,
     /// Damaged blocks that have been overwritten or have become readable again.
     pub repaired_blocks: u64,
     pub scrub: Scrub,
     /// See [`Store::record_witnesses`](crate::Store::record_witnesses).
     pub witnesses: WitnessRecord,
-    /// The number of the file with the durable snapshots, or 0. Release 0.3 writes 0.
+    /// The number of the file with the durable snapshots, or 0 for none. Release 0.3 writes 0.
     pub snapshot_file: u64,
-    /// That file has at least so many commits.
+    /// Minimum number of commits that the snapshot file has.
     pub snapshot_commits: u64,
 }
 
-/// The progress of scrubbing. The store only keeps it.
+/// The progress of scrubbing. The store only persists it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Scrub {
-    /// Where the current pass continues.
+    /// The offset at which the current pass continues.
     pub offset: u64,
     /// When the last pass ended, in seconds since 1970.
     pub ended_at: u64,
@@ -187,12 +187,12 @@ impl Header {
         TABLE_END + region / GROUP_REGIONS * GROUP_REGIONS * (self.entries_bytes() + self.region_bytes)
     }
 
-    /// Where in the file the entries of a region are.
+    /// File offset of a region's entries.
     pub fn entries_offset(&self, region: u64) -> u64 {
         self.group_offset(region) + region % GROUP_REGIONS * self.entries_bytes()
     }
 
-    /// Where in the file a byte of the volume is.
+    /// File offset of a byte of the volume.
     pub fn data_offset(&self, offset: u64) -> u64 {
         self.group_offset(offset / self.region_bytes)
             + GROUP_REGIONS * self.entries_bytes()
@@ -215,7 +215,8 @@ pub(crate) fn table_offset(page: usize) -> u64 {
     (1 + page as u64) * BLOCK_BYTES
 }
 
-/// The seed is the sector's position, so a sector that was written to the wrong place is invalid.
+/// Writes the numbers to a sector and adds its checksum. The seed is the sector's position, so a sector
+/// written to the wrong place is invalid.
 pub(crate) fn seal(sector: &mut [u8], position: u64, numbers: &[u64]) {
     let (body, checksum) = sector.split_at_mut(SECTOR - 8);
     put(body, numbers.iter().copied());
@@ -235,17 +236,17 @@ fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("a chunk has eight bytes")))
 }
 
-/// A region's number in the table.
+/// A region's record in the region table, which says whether it is empty, dirty or clean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Summary(pub(crate) u64);
 
 impl Summary {
-    /// All entries are [`Entry::UNWRITTEN`].
+    /// A region whose blocks are all [`Entry::UNWRITTEN`].
     pub(crate) const EMPTY: Self = Self(0);
     /// The stored entries say which blocks are unwritten or damaged, but their checksums may be outdated.
     pub(crate) const DIRTY: Self = Self(1);
-    /// The same only for the parts that it lists, which are none yet. The high half of the first byte counts them, and the
-    /// other seven bytes are their numbers.
+    /// A region of which only the listed parts are dirty, with none listed yet. The high half of the first
+    /// byte counts them, and the other seven bytes are their numbers.
     pub(crate) const PARTLY_DIRTY: Self = Self(5);
     const IS_CLEAN: u64 = 2;
     const HAS_DAMAGE: u64 = 1;
@@ -254,7 +255,7 @@ impl Summary {
         self != Self::EMPTY && self.0 & Self::IS_CLEAN == 0
     }
 
-    /// Of a partly dirty region.
+    /// The dirty parts of a partly dirty region.
     pub(crate) fn dirty_parts(self) -> impl Iterator<Item = u8> {
         let [first, parts @ ..] = self.0.to_le_bytes();
         parts.into_iter().take(usize::from(first >> 4))
@@ -264,17 +265,17 @@ impl Summary {
         self == Self::DIRTY || self.is_dirty() && self.dirty_parts().any(|dirty| dirty == part)
     }
 
-    /// Whether everything is dirty that is dirty in `other`, which is a dirty summary.
+    /// Whether every part that is dirty in `other` is also dirty here. `other` must be a dirty summary.
     pub(crate) fn covers(self, other: Self) -> bool {
         self.union(other) == self
     }
 
-    /// What is dirty in either. `other` is a dirty summary.
+    /// The parts that are dirty in either summary. `other` must be a dirty summary.
     pub(crate) fn union(self, other: Self) -> Self {
         if other == Self::DIRTY { other } else { self.with_dirty(other.dirty_parts()) }
     }
 
-    /// A dirty summary. An eighth part makes the whole region dirty.
+    /// Returns the summary with these parts marked dirty. An eighth part makes the whole region dirty.
     pub(crate) fn with_dirty(self, parts: impl Iterator<Item = u8>) -> Self {
         let add = |summary: Self, part: u8| match summary.dirty_parts().count() {
             _ if summary.is_dirty_at(part) => summary,
@@ -302,7 +303,7 @@ impl Summary {
         Self(self.0 | Self::HAS_DAMAGE)
     }
 
-    /// Of a clean region.
+    /// The checksum of a clean region.
     pub(crate) fn checksum(self) -> u64 {
         self.0 & !Self::HAS_DAMAGE
     }
@@ -317,7 +318,7 @@ impl Summary {
         bytes
     }
 
-    /// None for each region whose sector does not match its checksum.
+    /// Returns `None` for each region whose sector does not match its checksum.
     pub(crate) fn decode_page(bytes: &[u8], page: usize) -> Vec<Option<Self>> {
         let mut summaries = Vec::new();
         for (sector, position) in bytes.chunks_exact(SECTOR).zip((table_offset(page)..).step_by(SECTOR)) {
@@ -328,18 +329,19 @@ impl Summary {
     }
 }
 
-/// What a block contains.
+/// Describes the contents of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry(pub(crate) u64);
 
 impl Entry {
-    /// The image's block; beyond the image, zeros.
+    /// A block that reads from the image, or as zeros beyond the image.
     pub(crate) const UNWRITTEN: Self = Self(0);
     /// Zeros in place of the image's block.
     pub(crate) const ZERO: Self = Self(4);
     /// A damaged block whose checksum is unknown: its entry was damaged too, or a part of it was overwritten.
     pub(crate) const LOST: Self = Self(8 | Self::IS_DAMAGED);
-    /// Never stored. It stands for the image's block towards another replica, in which [`Self::UNWRITTEN`] may be zeros.
+    /// Stands for the image's block when replicas are compared, because on another replica
+    /// [`Self::UNWRITTEN`] may mean zeros. Never stored.
     pub(crate) const IMAGE: Self = Self(Self::IS_DATA);
     const IS_DAMAGED: u64 = 1;
     const IS_DATA: u64 = 2;
@@ -347,7 +349,7 @@ impl Entry {
     const UNVERIFIED_ZERO: Self = Self(12);
     const UNVERIFIED_HOLE: Self = Self(16);
 
-    /// Of a block as it is stored, that is, after encryption.
+    /// The entry for a block as it is stored, that is, after encryption.
     pub(crate) fn of(stored: &[u8]) -> Self {
         Self(XxHash3_64::oneshot(stored) & !Self::IS_DAMAGED | Self::IS_DATA)
     }
@@ -360,7 +362,7 @@ impl Entry {
         self.0 & (Self::IS_DATA | Self::IS_DAMAGED) == 0 && self.0 > Self::ZERO.0
     }
 
-    /// A damaged block stays damaged.
+    /// Marks the entry as unverified. A damaged block stays damaged.
     pub(crate) fn unverified(self) -> Self {
         match self {
             Self::ZERO => Self::UNVERIFIED_ZERO,
@@ -383,17 +385,17 @@ impl Entry {
         self.0 & Self::IS_DAMAGED != 0
     }
 
-    /// A damaged block keeps its checksum: that identifies an intact copy of it.
+    /// Marks the entry as damaged. It keeps its checksum, which identifies an intact copy of the block.
     pub(crate) fn damaged(self) -> Self {
         if self.is_data() { Self(self.accepted().0 | Self::IS_DAMAGED) } else { Self::LOST }
     }
 
-    /// Neither damaged nor unverified.
+    /// The same entry, marked neither damaged nor unverified.
     pub(crate) fn intact(self) -> Self {
         if self.is_data() { Self(self.accepted().0 & !Self::IS_DAMAGED) } else { self.accepted() }
     }
 
-    /// Padded to whole pages.
+    /// Encodes the entries, padded to whole pages.
     pub(crate) fn encode(entries: &[Self]) -> Buffer {
         let mut bytes = Buffer::zeroed((entries.len() * 8).next_multiple_of(BLOCK));
         put(&mut bytes, entries.iter().map(|entry| entry.0));
@@ -404,7 +406,8 @@ impl Entry {
         numbers(bytes).take(count).map(Self).collect()
     }
 
-    /// Equal for entries of equal contents, whether or not the blocks are damaged or unverified; 0 for unwritten blocks.
+    /// Returns a digest that is equal for entries of equal contents, even if blocks are damaged or
+    /// unverified. It is 0 for unwritten blocks.
     pub(crate) fn digest(entries: &[Self]) -> u64 {
         if entries.iter().all(|entry| entry.accepted() == Self::UNWRITTEN) {
             return 0;

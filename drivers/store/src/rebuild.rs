@@ -7,13 +7,14 @@ use crate::{
     layout::{BLOCK, BLOCK_BYTES, Entry, Summary, table_offset},
 };
 
-/// Ciphertext has about 16 of each byte value in a block. The chance of this many is below 10^-60.
+/// Number of equal bytes that shows a block to be plain text. Ciphertext has about 16 of each byte value in a
+/// block, and the chance of this many is below 10^-60.
 const REPETITIONS_MIN: u16 = 128;
 
 /// A file whose header is damaged.
 pub struct Remains<'a> {
     file: &'a File,
-    /// Has only the size.
+    /// A header in which only the size is set.
     shape: Header,
 }
 
@@ -32,14 +33,15 @@ impl Header {
 }
 
 impl<'a> Remains<'a> {
-    /// None: the region table is gone too, so nothing shows that the file is a replica.
+    /// Returns `None` if the region table is gone too, so that nothing shows that the file is a replica.
     pub fn of(file: &'a File) -> Option<Self> {
         let shape = Header::new(Header::new(0, 0, None).size_in(file.metadata().ok()?.len()), 0, None);
         let has_table = table_page(file, 0).ok()?.iter().any(Option::is_some);
         (has_table && shape.validate().is_ok()).then_some(Self { file, shape })
     }
 
-    /// Whether the data is encrypted with this cipher or is plain. None: every block looks random either way.
+    /// Whether the data is encrypted with this cipher or is plain. `None` if every block looks random either
+    /// way.
     pub fn is_encrypted_with(&self, cipher: &Cipher) -> Option<bool> {
         let (mut block, mut has_data) = ([0; BLOCK], false);
         let fingerprint = cipher.fingerprint().to_le_bytes();

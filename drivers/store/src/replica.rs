@@ -55,10 +55,10 @@ struct Digests {
 
 /// The contents of a replica at one moment.
 pub struct Snapshot {
-    /// It has the replica's key.
+    /// The store of saved data, which uses the replica's key.
     saved: Store,
     chunks: RefCell<Chunks>,
-    /// By region, from before its first change.
+    /// Digests by region, from before the region's first change.
     digests: RefCell<BTreeMap<u64, Digests>>,
     locks: Locks,
     is_valid: Cell<bool>,
@@ -76,7 +76,8 @@ impl Snapshot {
             if self.is_valid.get() && !self.digests.borrow().contains_key(&index) {
                 let (region, segments) =
                     (store.region_digest(index).await?, store.segment_digests(index).await?);
-                // Only the first of several concurrent writes is sure to have seen the region unchanged.
+                // Keep the first digest, because only the first of several concurrent writes is sure to have
+                // seen the region unchanged.
                 self.digests.borrow_mut().entry(index).or_insert(Digests { region, segments });
             }
         }
@@ -100,7 +101,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// `store` is that of the replica.
+    /// Reads from the snapshot. `store` is the replica's store.
     pub async fn read(&self, store: &Store, offset: u64, bytes: usize) -> io::Result<Buffer> {
         let range = offset..offset.saturating_add(bytes as u64);
         if range.end > self.size_bytes() {
@@ -119,7 +120,7 @@ impl Snapshot {
 
     /// [`Store::region_digest`] at the snapshot's instant.
     pub async fn region_digest(&self, store: &Store, index: u64) -> io::Result<u64> {
-        // The store is queried first: a write that overtakes the query has saved the digest.
+        // Query the store first, because a write that overtakes the query will have saved the old digest.
         let live = store.region_digest(index).await?;
         self.if_valid(self.digests.borrow().get(&index).map_or(live, |saved| saved.region))
     }
@@ -130,7 +131,8 @@ impl Snapshot {
         self.if_valid(self.digests.borrow().get(&index).map_or(live, |saved| saved.segments))
     }
 
-    /// The last step of a query: writes have not saved anything since the snapshot became invalid.
+    /// Returns `result` only if the snapshot is still valid. This must be the last step of a query, because
+    /// writes do not save old data for an invalid snapshot.
     fn if_valid<T>(&self, result: T) -> io::Result<T> {
         if self.is_valid.get() {
             Ok(result)
@@ -142,17 +144,17 @@ impl Snapshot {
 
 pub struct Replica {
     store: Store,
-    /// Shared by writes. A snapshot starts while none is in flight.
+    /// Lock that writes share. A snapshot starts while no write is in flight.
     pub(crate) writes: RwLock<()>,
     pub(crate) durable: Snapshots,
     snapshot: RefCell<Option<Rc<Snapshot>>>,
-    /// Chunks that have been changed in the current round. None: changes are not tracked.
+    /// Chunks that have changed in the current round, or `None` if changes are not tracked.
     changing: RefCell<Option<Chunks>>,
     changed: RefCell<Chunks>,
 }
 
 impl Replica {
-    /// For a store without durable snapshots: see [`Self::open`].
+    /// Wraps a store without durable snapshots; otherwise see [`Self::open`].
     pub fn new(store: Store) -> Self {
         assert_eq!(store.header().snapshot_file, 0, "writes would change the store's snapshots");
         Self::with(store, Snapshots::default())
@@ -163,13 +165,13 @@ impl Replica {
         Self { store, writes: RwLock::new(()), durable, snapshot, changing, changed }
     }
 
-    /// For everything but writes and trims.
+    /// The underlying store, for everything except writes and trims.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
     pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
-        // A snapshot could not save the damaged block, and needs the intact one.
+        // A repair bypasses the snapshots: they could not save the damaged block, and need the repaired one.
         if (self.snapshot().is_some() || self.has_snapshot_file())
             && self.store.is_repair(offset, &data).await
         {
@@ -226,7 +228,7 @@ impl Replica {
             Box::pin(self.save_for_snapshots(&bytes, kind)).await?;
         }
         let result = change.await;
-        // Afterwards: a reader of this round's changes must find the new data.
+        // Record the change after the write, because a reader of this round's changes must find the new data.
         if let Some(changing) = self.changing.borrow_mut().as_mut() {
             let within = bytes.start..bytes.end.min(self.store.header().size_bytes);
             chunks(&within).for_each(|chunk| changing.insert(chunk));

@@ -22,16 +22,17 @@ pub struct Tap {
 
 #[async_trait]
 pub trait Connections: Send + Sync + 'static {
-    /// The taps of all ports of a VM, wherever they are.
+    /// Returns the taps of all ports of a VM, in whichever namespace they are.
     async fn taps(&self, vm: VmId) -> Result<Vec<Tap>, DriverError>;
 
-    /// One tap, where the hypervisor opens it, for a guest that runs and gets a card more.
+    /// Creates one tap where the hypervisor opens it, for a running guest that gets an additional NIC.
     async fn prepare_one(&self, vm: VmId, port: ResourceId) -> Result<(), DriverError>;
 
-    /// The taps of all ports of a VM, where the hypervisor opens them. Before each start.
+    /// Places the taps of all ports of a VM where the hypervisor can open them, and returns them. Call it
+    /// before each start.
     async fn prepare(&self, vm: VmId) -> Result<Vec<Tap>, DriverError>;
 
-    /// The hypervisor has opened them, and the guest does not run yet. Repeating it changes nothing.
+    /// Connects the VM's taps, after the hypervisor has opened them and before the guest runs. Idempotent.
     async fn connect(&self, vm: VmId) -> Result<(), DriverError>;
 
     /// The guest's tracked connections, for [`Self::track`] on the node that it is migrated to.
@@ -39,17 +40,18 @@ pub trait Connections: Send + Sync + 'static {
         String::new()
     }
 
-    /// Restores them, as soon as the guest's ports are on this node. A failure costs only idle connections.
+    /// Restores tracked connections, as soon as the guest's ports are on this node. A failure affects only
+    /// idle connections.
     async fn track(&self, _vm: VmId, _connections: &str) {}
 
     /// Bytes that the guest received and sent.
     async fn traffic(&self, vm: VmId) -> (u64, u64);
 
-    /// A TCP connection to a port of a guest here, past its security groups.
+    /// Opens a TCP connection to a port of a local guest, bypassing its security groups.
     async fn open(&self, vm: VmId, port: u16) -> Result<TcpStream, DriverError>;
 }
 
-/// For servers without networks: guests have QEMU's user-mode network.
+/// Used on servers without networks, where guests have QEMU's user-mode network.
 pub struct Unconnected;
 
 #[async_trait]

@@ -28,13 +28,14 @@ use tokio::{
 /// Bytes from and to a guest's serial console. Ends when the guest does.
 pub type ConsoleStream = tokio::io::DuplexStream;
 
-/// An operator, a few tenants, a recording: more is a leak in some client.
+/// Maximum number of viewers: enough for an administrator, a few tenants and a recording. More indicates a
+/// leak in a client.
 pub const VIEWERS_MAX: usize = 8;
-/// Read from the guest at a time.
+/// Size of one read from the guest.
 const BLOCK_BYTES: usize = 4 << 10;
-/// What a viewer may be behind: 256 blocks, at most 1 MiB.
+/// How far a viewer may lag: 256 blocks, at most 1 MiB.
 const BLOCKS_BEHIND_MAX: usize = 256;
-/// Keystrokes on their way to a guest that does not read.
+/// Maximum number of queued inputs for a guest that does not read.
 const INPUT_MAX: usize = 64;
 /// virtlogd keeps three files beside the current one (`max_backups`).
 const LOG_BACKUPS: usize = 3;
@@ -54,13 +55,13 @@ pub enum ConsoleError {
     Failed { vm: VmId, why: String },
 }
 
-/// What a viewer needs of its hub. The hub ends when the last viewer's is dropped.
+/// A viewer's handle to its hub. The hub ends when the last handle is dropped.
 struct Seat {
     input: mpsc::Sender<Bytes>,
     output: broadcast::Sender<Bytes>,
 }
 
-/// A hub that is open as long as anyone has a seat at it.
+/// Shares one console among its viewers, and stays open as long as it has any.
 struct Hub {
     input: mpsc::WeakSender<Bytes>,
     output: broadcast::WeakSender<Bytes>,
@@ -72,14 +73,14 @@ impl Hub {
     }
 }
 
-/// The consoles that are looked at.
+/// The consoles that currently have viewers.
 #[derive(Default)]
 pub struct Consoles {
     hubs: tokio::sync::Mutex<BTreeMap<VmId, Hub>>,
 }
 
 impl Consoles {
-    /// Takes a seat at a VM's console.
+    /// Attaches a viewer to a VM's console.
     pub async fn attach(&self, vm: VmId, socket: &Path) -> Result<ConsoleStream, ConsoleError> {
         let mut hubs = self.hubs.lock().await;
         hubs.retain(|_, hub| hub.input.strong_count() > 0);
@@ -103,7 +104,7 @@ impl Consoles {
     }
 }
 
-/// Connects one guest with its viewers until it ends or nobody looks any more.
+/// Connects one guest with its viewers until the guest ends or no viewer is left.
 fn open_hub(guest: UnixStream) -> Seat {
     let (input, mut typed) = mpsc::channel::<Bytes>(INPUT_MAX);
     let (output, _) = broadcast::channel(BLOCKS_BEHIND_MAX);
@@ -113,7 +114,7 @@ fn open_hub(guest: UnixStream) -> Seat {
         let listen = async move {
             let mut block = vec![0u8; BLOCK_BYTES];
             while let Ok(count @ 1..) = from_guest.read(&mut block).await {
-                // Nobody listening is no error: the last one is just leaving.
+                // Having no receiver is not an error: the last viewer is just leaving.
                 let _ = said.send(Bytes::copy_from_slice(&block[..count]));
             }
         };

@@ -12,28 +12,30 @@ use scp_model::{Epoch, VmId};
 
 use crate::DriverError;
 
-/// A guest's disk, its seed and its console log are for root, and for QEMU's user, to whom libvirt gives them.
+/// File mode of a guest's disk, seed and console log. Only root and QEMU's user, to whom libvirt gives them,
+/// have access.
 pub const GUEST_FILE_MODE: u32 = 0o600;
 
-/// What libvirt runs QEMU as on Debian.
+/// The group that libvirt runs QEMU as on Debian.
 const QEMU_GROUP: &str = "libvirt-qemu";
 
 /// How QEMU reads and writes a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskCache {
-    /// Past the page cache: the guest's data is cached once, by the guest.
+    /// Bypass the page cache, so that the guest's data is cached only once, by the guest.
     Direct,
-    /// Through it, for file systems that cannot go past. As durable: flushes are obeyed.
+    /// Use the page cache, for file systems without direct I/O. This is equally durable, because flushes are
+    /// honoured.
     Writeback,
 }
 
-/// Has root and QEMU's user alone open a guest's file; none is there: nothing is done.
+/// Restricts a guest's file to root and QEMU's user. Does nothing if the file is missing.
 pub fn close_to_others(path: &Path) -> io::Result<()> {
     ignore_missing(fs::set_permissions(path, fs::Permissions::from_mode(GUEST_FILE_MODE)))
 }
 
-/// Has root and QEMU's group read what several guests start from, and nobody write it. Where there is no such group QEMU
-/// runs as somebody we do not know, and everybody may read it.
+/// Makes a base file of several guests readable by root and QEMU's group, and writable by nobody. If that
+/// group does not exist, QEMU's user is unknown, and everybody may read the file.
 pub fn share_with_qemu(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(if give_to_qemu(path) { 0o440 } else { 0o444 }))
 }
@@ -43,7 +45,7 @@ pub fn open_to_qemu(dir: &Path) -> io::Result<()> {
     fs::set_permissions(dir, fs::Permissions::from_mode(if give_to_qemu(dir) { 0o730 } else { 0o733 }))
 }
 
-/// Returns whether it has QEMU's group now.
+/// Gives the path to QEMU's group, and returns whether that succeeded.
 fn give_to_qemu(path: &Path) -> bool {
     let known = fs::read_to_string("/etc/group").unwrap_or_default();
     let mut groups = known.lines().map(|line| line.split(':').collect::<Vec<_>>());
@@ -51,13 +53,13 @@ fn give_to_qemu(path: &Path) -> bool {
     group.is_some() && chown(path, None, group).is_ok()
 }
 
-/// The file that a VM writes to whose disk is no volume, by the grant by which it is here.
+/// Path of the overlay of a VM whose disk is not a volume, for the epoch of its placement.
 pub fn overlay_of(vms: &Path, vm: VmId, epoch: Epoch) -> PathBuf {
     vms.join(vm.to_string()).join(epoch.0.to_string()).join("overlay.qcow2")
 }
 
-/// Links the base file beside the overlay; again when the image was fixed since, so that a next start
-/// stands on the sound one.
+/// Links the base file next to the overlay. The link is replaced if the image was repaired since, so that the
+/// next start uses the intact file.
 pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
     let present = match (fs::metadata(base), fs::metadata(link)) {
         (Ok(base), Ok(link)) => base.ino() == link.ino(),
@@ -76,7 +78,7 @@ pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
     sync_dir(link.parent().expect("a base link is in a directory"))
 }
 
-/// How the files of a directory can be used.
+/// Determines the cache mode that a directory's file system supports.
 pub fn cache_of(dir: &Path) -> io::Result<DiskCache> {
     let path = dir.join(".direct");
     fs::write(&path, b"")?;
@@ -97,7 +99,7 @@ pub fn qcow2_size(file: &Path) -> io::Result<u64> {
     Ok(u64::from_be_bytes(size))
 }
 
-/// What a failure of the disk means for who gave the order.
+/// Converts a disk failure into an error for the op's caller.
 pub fn disk_error(doing: &str, error: &io::Error) -> DriverError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DriverError::DiskFull {

@@ -52,13 +52,13 @@ use crate::{
 /// Name of the export that a head serves to its guest.
 pub const EXPORT: &str = "disk";
 
-/// Disks and cards that a guest can get while it runs, beyond those that it starts with. Each port costs the guest a little
-/// of its start.
+/// Number of spare PCI ports for disks and NICs that are added while the guest runs. Each port slows the
+/// guest's start a little.
 const SPARE_PORTS: usize = 8;
-/// The root disk, the seed, the balloon and the source of randomness.
+/// Number of other PCI devices: the root disk, the seed, the balloon and the random number generator.
 const OTHER_DEVICES: usize = 4;
 
-/// Every instance of ours is named so; nothing else should be.
+/// Name prefix of the platform's domains. No other domain should use it.
 pub const NAME_PREFIX: &str = "scp-";
 
 /// libvirt's name of a VM.
@@ -69,10 +69,10 @@ pub fn domain_name(vm: VmId) -> String {
 /// Where an instance's files and taps are.
 #[derive(Debug, Clone, Copy)]
 pub struct Paths<'a> {
-    /// What the overlay of a local disk stands on.
+    /// The base image below the overlay of a local disk.
     pub base: &'a Path,
     pub overlay: &'a Path,
-    /// Where heads of volumes listen.
+    /// The directory of the sockets on which volume heads listen.
     pub volumes: &'a Path,
     pub seed: &'a Path,
     /// The image in the CD drive.
@@ -82,14 +82,14 @@ pub struct Paths<'a> {
     pub taps: &'a [Tap],
 }
 
-/// What the server is like.
+/// Properties of the server.
 #[derive(Debug, Clone, Copy)]
 pub struct Server {
     pub accelerator: Accelerator,
     pub cache: DiskCache,
 }
 
-/// Digest of what an instance is defined from: equal digests need no restart.
+/// Digest of the settings from which an instance is defined. If it is unchanged, no restart is needed.
 pub fn definition_digest(order: &EnsureVm) -> Digest {
     let mut order = order.clone();
     (order.generation, order.reboots, order.epoch) = (0, 0, scp_model::Epoch(0));
@@ -102,7 +102,7 @@ pub fn definition_digest(order: &EnsureVm) -> Digest {
 
 type Xml = Writer<Vec<u8>>;
 
-/// The domain of a VM.
+/// Builds the libvirt domain XML of a VM.
 pub fn build(order: &EnsureVm, record: &Record, paths: Paths<'_>, server: Server) -> String {
     let mut xml = Writer::new_with_indent(Vec::new(), b' ', 2);
     let kind = match server.accelerator {
@@ -158,7 +158,7 @@ fn machine(xml: &mut Xml, order: &EnsureVm, server: Server) -> io::Result<()> {
     text(xml, "on_poweroff", &[], "destroy")?;
     text(xml, "on_reboot", &[], "restart")?;
     text(xml, "on_crash", &[], "destroy")?;
-    // A sleeping guest would be neither running nor stopped.
+    // Disable suspend, because a sleeping guest would be neither running nor stopped.
     node(xml, "pm", &[], |xml| {
         leaf(xml, "suspend-to-mem", &[("enabled", "no")])?;
         leaf(xml, "suspend-to-disk", &[("enabled", "no")])
@@ -237,23 +237,23 @@ fn network_cards(xml: &mut Xml, order: &EnsureVm, taps: &[Tap]) -> io::Result<()
 fn network_card(xml: &mut Xml, mac: &str, tap: &str, model: NicModel, mtu: Option<u32>) -> io::Result<()> {
     node(xml, "interface", &[("type", "ethernet")], |xml| {
         leaf(xml, "mac", &[("address", mac)])?;
-        // It is there already, and moves behind its router once it is open.
+        // The tap already exists, and is moved behind its router once it is open.
         leaf(xml, "target", &[("dev", tap), ("managed", "no")])?;
         hardware::nic(xml, model, mtu)
     })
 }
 
-/// Where a guest finds volumes that it does not boot from; the seed is `vdb`, and the CD drive `sdb`.
+/// The device names of a guest's non-boot volumes. The seed is `vdb`, and the CD drive `sdb`.
 pub fn further_targets(bus: DiskBus) -> impl Iterator<Item = String> {
     ('c'..='z').map(move |position| hardware::target(bus, position))
 }
 
-/// A network card, for a guest that runs. One that is taken away needs no MTU.
+/// Builds the XML of a NIC for hot-plugging. A NIC that is being removed needs no MTU.
 pub fn card_device(mac: &str, tap: &str, model: NicModel, mtu: Option<u32>) -> String {
     device(|xml| network_card(xml, mac, tap, model, mtu))
 }
 
-/// A volume, for a guest that runs.
+/// Builds the XML of a volume for hot-plugging.
 pub fn volume_device(sockets: &Path, id: ResourceId, target: &str) -> String {
     device(|xml| volume(xml, sockets, id, target))
 }
@@ -279,7 +279,8 @@ fn disk(
     })
 }
 
-/// A volume, through its head. The guest finds it by its id, too: `/dev/disk/by-id/virtio-…`.
+/// Writes the XML of a volume, which is accessed through its head. The guest also finds it by its ID:
+/// `/dev/disk/by-id/virtio-…`.
 fn volume(xml: &mut Xml, sockets: &Path, id: ResourceId, target: &str) -> io::Result<()> {
     let (socket, serial) = (guest_socket(sockets, id), id.0.simple().to_string());
     let driver = [
@@ -295,7 +296,7 @@ fn volume(xml: &mut Xml, sockets: &Path, id: ResourceId, target: &str) -> io::Re
             leaf(xml, "host", &[("transport", "unix"), ("socket", &path_text(&socket))])
         })?;
         hardware::target_element(xml, target)?;
-        // A virtio disk tells so much of it.
+        // A virtio disk reports only this much of its serial number.
         text(xml, "serial", &[], &serial[..20])
     })
 }
@@ -305,9 +306,9 @@ pub fn guest_socket(sockets: &Path, volume: ResourceId) -> PathBuf {
     sockets.join(volume.to_string()).join("guest.sock")
 }
 
-/// The chain below the overlay, in full, so that libvirt believes this and not what a file says of
-/// itself. The base is shared by many VMs: it stays root's. Left to itself libvirt would give it to QEMU's
-/// user, and a guest that breaks out of QEMU could then change what others start from.
+/// Writes the full backing chain below the overlay, so that libvirt trusts this and not what a file says
+/// about itself. The base is shared by many VMs, and stays owned by root. By default libvirt would give it to
+/// QEMU's user, and a guest that breaks out of QEMU could then change the image that other VMs start from.
 fn backing(xml: &mut Xml, disk: &RootDisk, base: &Path) -> io::Result<()> {
     let format = match disk.format {
         ImageFormat::Raw | ImageFormat::Iso => "raw",
@@ -322,7 +323,8 @@ fn backing(xml: &mut Xml, disk: &RootDisk, base: &Path) -> io::Result<()> {
     })
 }
 
-/// Our own paths are UTF-8; another would be refused by libvirt, which then names it.
+/// Converts a path to text. The platform's paths are UTF-8; libvirt would reject any other, and name it in
+/// the error.
 fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

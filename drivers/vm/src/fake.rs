@@ -33,19 +33,19 @@ use crate::{
 
 /// A guest from this image ignores the power button.
 pub const STUBBORN: ImageId = ImageId::from_u128(0x0570_bb12);
-/// Hints wait here.
+/// Capacity of the event queue.
 const EVENTS_MAX: usize = 256;
-/// A fake console log keeps its end.
+/// Maximum size of a fake console log, of which the end is kept.
 const LOG_BYTES_MAX: usize = 64 << 10;
 
-/// What goes wrong. Everything off by default.
+/// Faults to inject. All are off by default.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
-    /// Ops and observations that fail next, in order.
+    /// Errors with which the next ops and observations fail, in order.
     pub fail_next: VecDeque<DriverError>,
     /// Every call fails as retryable: libvirtd is down. Guests run on.
     pub engine_down: bool,
-    /// Hints are lost.
+    /// Whether events are dropped.
     pub lose_events: bool,
     /// Every op takes this long.
     pub op_ms: u64,
@@ -57,11 +57,11 @@ pub struct Faults {
 struct Instance {
     record: Record,
     stubborn: bool,
-    /// None: running.
+    /// `None` while the instance is running.
     off: Option<Off>,
     is_paused: bool,
     log: Vec<u8>,
-    /// Viewers of this run of the guest.
+    /// Output to the viewers of the guest's current run.
     output: broadcast::Sender<Bytes>,
 }
 
@@ -82,7 +82,7 @@ impl Instance {
             started_at: if self.off.is_none() { self.record.started_at } else { None },
             was_forced: self.off == Some(Off::Forced),
             is_held: self.is_paused,
-            // Its guests cannot move live.
+            // The fake's guests cannot migrate live.
             cpu: None,
             is_migrated: false,
         })
@@ -92,7 +92,7 @@ impl Instance {
         self.log.extend_from_slice(bytes);
         let over = self.log.len().saturating_sub(LOG_BYTES_MAX);
         self.log.drain(..over);
-        // Nobody may be looking.
+        // There may be no viewer.
         let _ = self.output.send(Bytes::copy_from_slice(bytes));
     }
 
@@ -112,9 +112,9 @@ struct Server {
     watchers: Vec<mpsc::Sender<Fact>>,
     /// Starts per VM, for a simulation that counts double runs.
     starts: BTreeMap<VmId, u64>,
-    /// Whenever what runs may have changed.
+    /// Counter that increases whenever the set of running VMs may have changed.
     changes: u64,
-    /// Placements of which a run came to its end, for a simulation that judges what is told of them.
+    /// Placements of which a run has ended, for a simulation that checks what is reported about them.
     ended: BTreeSet<(VmId, Epoch)>,
 }
 
@@ -126,7 +126,7 @@ impl Server {
         }
     }
 
-    /// Ends a run of a guest and tells of it.
+    /// Ends a run of a guest and reports it.
     fn end(&mut self, vm: VmId, off: Off) {
         if let Some(instance) = self.instances.get_mut(&vm).filter(|instance| instance.off.is_none()) {
             instance.end(off);
@@ -144,7 +144,7 @@ impl Server {
         self.changes += 1;
     }
 
-    /// What the one-sector guest does with a key; see [`crate::suite`].
+    /// Emulates the one-sector guest's reaction to a key; see [`crate::suite`].
     fn key(&mut self, vm: VmId, key: u8) {
         let Some(instance) = self.instances.get_mut(&vm).filter(|instance| instance.off.is_none()) else {
             return;
@@ -171,22 +171,22 @@ impl Engine {
         lock(&self.server)
     }
 
-    /// Changes what goes wrong.
+    /// Changes the injected faults.
     pub fn faults(&self, change: impl FnOnce(&mut Faults)) {
         change(&mut self.lock().faults);
     }
 
-    /// The guest ends otherwise than in order.
+    /// Makes the guest crash.
     pub fn crash(&self, vm: VmId) {
         self.lock().end(vm, Off::Otherwise);
     }
 
-    /// The guest powers itself off.
+    /// Makes the guest power itself off.
     pub fn shut_down(&self, vm: VmId) {
         self.lock().end(vm, Off::InOrder);
     }
 
-    /// Power loss: nothing runs any more, definitions and disks remain.
+    /// Simulates a power loss: all guests stop, and definitions and disks remain.
     pub fn lose_power(&self) {
         let mut guard = self.lock();
         let server = &mut *guard;
@@ -205,7 +205,7 @@ impl Engine {
         running.map(|(vm, instance)| (*vm, instance.record.epoch)).collect()
     }
 
-    /// Rises whenever what [`Self::running`] gives may have changed.
+    /// Returns a counter that increases whenever the result of [`Self::running`] may have changed.
     pub fn changes(&self) -> u64 {
         self.lock().changes
     }
@@ -220,7 +220,7 @@ impl Engine {
         self.lock().starts.get(&vm).copied().unwrap_or(0)
     }
 
-    /// Puts an instance there that is not ours.
+    /// Adds a foreign instance that the platform did not create.
     pub fn plant(&self, name: &str) {
         self.lock().foreign.insert(name.to_owned());
     }
@@ -249,7 +249,7 @@ impl Fake {
         Self { engine: engine.clone(), clock, events: Mutex::new(Some(events)) }
     }
 
-    /// The faults that a call meets before it does anything.
+    /// Applies the injected faults before a call does anything.
     async fn meet_faults(&self, doing: &str) -> Result<(), DriverError> {
         let op_ms = self.engine.lock().faults.op_ms;
         if op_ms > 0 {
@@ -362,7 +362,7 @@ fn begin(server: &mut Server, vm: VmId, now: Timestamp) {
     let instance = server.instances.get_mut(&vm).expect("the caller has just looked at it");
     instance.off = None;
     instance.record.power = Power::Running;
-    // Strictly later than the start before, as a clock that does not move would have it otherwise.
+    // Make the start time strictly later than the previous one, even if the clock has not advanced.
     let before = instance.record.started_at.map_or(0, |at| at.0 + 1);
     instance.record.started_at = Some(Timestamp(now.0.max(before)));
     instance.say(b"up\r\n");
@@ -371,7 +371,7 @@ fn begin(server: &mut Server, vm: VmId, now: Timestamp) {
     }
 }
 
-/// The power button, and force for those that ignore it. A fake guest needs no grace.
+/// Presses the power button, and forces off a guest that ignores it. A fake guest needs no grace period.
 fn press(server: &mut Server, vm: VmId) {
     let instance = server.instances.get_mut(&vm).expect("the caller has just looked at it");
     if instance.off.is_none() && !instance.stubborn {

@@ -31,10 +31,10 @@ use crate::{
 
 /// The state directory of libvirt's system instance.
 const LIBVIRT_DIR: &str = "/var/lib/libvirt";
-/// OVMF's file has 528 KiB.
+/// Maximum size of a firmware store's file. OVMF's has 528 KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// The stores of one placement of a VM.
+/// The firmware stores (UEFI variables and TPM state) of one placement of a VM.
 #[derive(Debug, Clone)]
 pub struct StoreFiles {
     vm: VmId,
@@ -65,12 +65,12 @@ impl StoreFiles {
     }
 
     fn is_current(&self, kind: StoreKind, store: &FirmwareStore) -> bool {
-        // Release 0.2 wrote no markers.
+        // Accept an original store without a marker file, because release 0.2 wrote none.
         let is_unmarked = store.serial == 0 && (store.contents.0.is_empty() || store.epoch == self.epoch);
         self.marker(kind, store).exists() || (is_unmarked && self.instance.exists())
     }
 
-    /// Prepares a store for a start of the guest. Without a file, libvirt creates a new store.
+    /// Prepares a firmware store for a start of the guest. Without a file, libvirt creates a new store.
     pub fn restore(&self, kind: StoreKind, store: &FirmwareStore) -> io::Result<()> {
         let (file, is_empty) = (self.file(kind), store.contents.0.is_empty());
         if self.is_current(kind, store) && (is_empty || file.exists()) {
@@ -95,16 +95,16 @@ impl StoreFiles {
         replace(&self.marker(kind, store), &[])
     }
 
-    /// When the guest last wrote to the store. None: there is no file of it.
+    /// When the guest last wrote to the store; `None` if the store has no file.
     pub fn modified(&self, kind: StoreKind, store: &FirmwareStore) -> Option<SystemTime> {
         let file = self.is_current(kind, store).then(|| self.file(kind))?;
         fs::symlink_metadata(file).and_then(|found| found.modified()).ok()
     }
 
-    /// The contents of a store whose [`Self::modified`] is known. None: the guest is writing to it.
+    /// The contents of a store whose [`Self::modified`] is known, or `None` if the guest is writing to it.
     pub fn read(&self, kind: StoreKind) -> io::Result<Option<StoreContents>> {
         let path = self.file(kind);
-        // OVMF recovers from the state of its flash at any instant, but a read is no instant.
+        // OVMF recovers from any momentary state of its flash, but a read is not atomic, so read twice.
         let bytes = read_durably(&path)?;
         if bytes.is_empty() || bytes != read_durably(&path)? {
             return Ok(None);
@@ -126,7 +126,8 @@ pub fn lacks_2023_cas(variables: &StoreContents) -> bool {
         && !(has("Microsoft UEFI CA 2023") && has("Windows UEFI CA 2023"))
 }
 
-/// The file belongs to the user of QEMU or swtpm, who could put a link or a pipe in its place.
+/// Reads a store defensively. The file belongs to the user of QEMU or swtpm, who could put a link or a pipe
+/// in its place.
 fn read_durably(path: &Path) -> io::Result<Vec<u8>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let (file, mut bytes) = (File::options().read(true).custom_flags(flags).open(path)?, Vec::new());

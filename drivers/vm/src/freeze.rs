@@ -16,11 +16,11 @@ use tokio::{
     time::timeout,
 };
 
-/// The guest has so long to write out its caches.
+/// Time that the guest has to write out its caches.
 pub const FREEZE_MAX: Duration = Duration::from_secs(30);
-/// A guest is thawed so long after the freeze at the latest.
+/// Maximum time for which a guest stays frozen.
 pub const FROZEN_MAX: Duration = Duration::from_secs(20);
-/// For every other request to the agent.
+/// Timeout for all other requests to the guest agent.
 pub const AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Lines that the process prints.
 pub const FROZEN: &str = "frozen";
@@ -33,7 +33,8 @@ pub struct FrozenGuest {
 }
 
 impl FrozenGuest {
-    /// Waits for the freeze of a process whose stdin and stdout are pipes. None: the guest is not frozen.
+    /// Waits for the freeze by a process whose stdin and stdout are pipes. Returns `None` if the guest is not
+    /// frozen.
     pub async fn of(mut process: Child) -> Option<Self> {
         let mut guest = Self { output: BufReader::new(process.stdout.take()?).lines(), process };
         guest.prints(FROZEN, FREEZE_MAX + 2 * AGENT_TIMEOUT).await.then_some(guest)
@@ -50,7 +51,8 @@ impl FrozenGuest {
     }
 }
 
-/// Runs this program as the process that freezes or thaws a guest. None: the arguments name neither.
+/// Runs this program as the process that freezes or thaws a guest. Returns `None` if the arguments name
+/// neither.
 #[cfg(feature = "libvirt")]
 pub use crate::libvirt::guest_agent::run;
 

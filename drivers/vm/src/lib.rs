@@ -54,7 +54,7 @@ pub use hypervisor::{Hypervisor, HypervisorConfig, VmStats};
 pub use images::Images;
 pub use router::Drivers;
 
-/// The clock port: what time it is, for what is written down beside an instance.
+/// The clock for the timestamps in an instance's record.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// A driver: an engine that ops are carried out on.
@@ -66,30 +66,31 @@ pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 /// - Facts are read back from the engine, never from memory.
 #[async_trait]
 pub trait Driver: Send + Sync + 'static {
-    /// Carries one op out. Ops on one subject come one after the other, on others side by side.
+    /// Executes one op. Ops on the same subject run one after another, and ops on different subjects
+    /// concurrently.
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError>;
 
-    /// Everything that is here now.
+    /// Returns the facts about everything on this node.
     async fn observe(&self) -> Result<Vec<Fact>, DriverError>;
 
-    /// Taken once: facts that the engine tells of itself (a guest crashed). A hint to observe: losing
-    /// one loses time, nothing else.
+    /// The engine's own notifications, such as a guest's crash. Can be taken only once. They are hints to
+    /// observe: losing one only costs time.
     fn events(&self) -> Option<mpsc::Receiver<Fact>>;
 }
 
-/// Why an op was not carried out.
+/// Why an op failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DriverError {
-    /// The world may be better later: try again with backoff.
+    /// A transient failure. Retry with backoff.
     #[error("{doing}: {why}")]
     Retryable { doing: String, why: String },
-    /// The node's disk is full: it is tried again like any other, and whoever uploads is told at once.
+    /// The node's disk is full. The op is retried like any other, and an uploader gets the error immediately.
     #[error("{doing}: {why}")]
     DiskFull { doing: String, why: String },
-    /// It will not be better by itself: what a person has to do is in `why`.
+    /// A retry will not help. `why` says what a person has to do.
     #[error("{doing}: {why}")]
     Terminal { doing: String, why: String },
-    /// Something with a higher epoch is here.
+    /// The node has a unit with a higher epoch.
     #[error("{doing}: fenced, epoch {granted} is here and the order has {got}")]
     Fenced { doing: String, got: u64, granted: u64 },
 }
@@ -107,7 +108,8 @@ impl DriverError {
 /// Where image chunks come from: the other nodes, over the mesh.
 #[async_trait]
 pub trait ChunkSource: Send + Sync + 'static {
-    /// The content with that digest from that node, at most `bytes_max` long; unverified.
+    /// Fetches the content with this digest from a node, at most `bytes_max` long. The result is not
+    /// verified.
     async fn fetch(
         &self,
         from: NodeId,

@@ -6,22 +6,23 @@
 use quick_xml::{Reader, events::Event};
 use scp_model::{Digest, Epoch, Fact, Timestamp, VmId, fact::RunState};
 
-/// The namespace of our element.
+/// The XML namespace of the platform's metadata element.
 pub const NAMESPACE: &str = "urn:scp:vm:1";
-/// Its prefix.
+/// The XML namespace prefix.
 pub const PREFIX: &str = "scp";
 /// The attribute of [`Record::is_migrated`].
 pub const MIGRATED: &str = "migrated";
-/// A record is one element of some 300 bytes.
+/// Maximum size of a record, which is one element of about 300 bytes.
 const RECORD_BYTES_MAX: usize = 4 << 10;
 
-/// What the instance was last told to do. It tells a stop that we ordered from one that happened.
+/// The instance's last ordered power state. It distinguishes a stop that we ordered from one that just
+/// happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Power {
     Running,
-    /// We stop it, or have stopped it.
+    /// The driver is stopping the guest, or has stopped it.
     Stopped,
-    /// We stop it in order to start it again.
+    /// The driver is stopping the guest in order to start it again.
     Rebooting,
 }
 
@@ -33,13 +34,14 @@ pub struct Record {
     pub generation: u64,
     pub reboots: u64,
     pub power: Power,
-    /// When it was last told to start.
+    /// When the instance was last ordered to start.
     pub started_at: Option<Timestamp>,
-    /// Digest of what it was defined from, without generation and reboots.
+    /// Digest of the settings from which the domain was defined, excluding the generation and the reboot
+    /// count.
     pub definition: Digest,
     /// The fingerprint of its CPU model.
     pub cpu: Option<u64>,
-    /// Its guest was started on another node.
+    /// The guest was started on another node.
     pub is_migrated: bool,
 }
 
@@ -133,23 +135,22 @@ impl Record {
     }
 }
 
-/// How an instance that is off came to be off, as its engine tells it.
+/// How a stopped instance came to be off, according to its engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Off {
     /// The guest powered itself off, or obeyed the power button.
     InOrder,
     /// The start itself failed.
     StartFailed,
-    /// Its guest was sent to another node.
+    /// The guest was migrated to another node.
     Migrated,
-    /// It was switched off, by us or by someone else.
+    /// The instance was powered off, by us or by someone else.
     Forced,
-    /// Its process died, its kernel panicked, or the engine does not know (the
-    /// server was restarted).
+    /// The process died, the kernel panicked, or the engine does not know (the server was restarted).
     Otherwise,
 }
 
-/// What an instance that is off is, given what it was last told to do.
+/// The run state of an instance that is off, given its last ordered power state.
 pub fn off_state(power: Power, off: Off) -> RunState {
     match (power, off) {
         (Power::Stopped | Power::Rebooting, _) | (Power::Running, Off::StartFailed | Off::Migrated) => {
@@ -160,7 +161,7 @@ pub fn off_state(power: Power, off: Off) -> RunState {
     }
 }
 
-/// The answer to a reboot: how the guest is now, and whether it had to be forced off in between.
+/// Builds the result of a reboot: the guest's current state, and whether it had to be forced off in between.
 pub(crate) fn rebooted(off: &[Fact], mut now: Vec<Fact>) -> Vec<Fact> {
     if let ([Fact::Vm(off), ..], [Fact::Vm(now), ..]) = (off, &mut now[..]) {
         now.was_forced = off.was_forced;

@@ -31,14 +31,15 @@ use crate::{
 
 /// The first word of a request.
 pub const REQUEST: &str = "migration";
-/// The same on all servers: libvirt uses one path for both ends of the stream.
+/// Root of the migration directories. It is the same on all servers, because libvirt uses one path for both
+/// ends of the stream.
 const ROOT: &str = "/run/libvirt/scp";
 const WITHDRAWAL_POLL: Duration = Duration::from_millis(500);
 const BUFFER_BYTES: usize = 256 << 10;
-/// Of an offer, and of a guest's list of connections.
+/// Maximum size of an offer, and of a guest's list of connections.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
 
-/// What a destination has prepared, and for whom.
+/// What a migration's destination has prepared, and for which source node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     pub from: NodeId,
@@ -65,7 +66,8 @@ impl Directory {
         Self(Path::new(ROOT).join(epoch.0.to_string()))
     }
 
-    /// libvirt's AppArmor profile lets a guest's QEMU create a socket of exactly this form.
+    /// Path of the stream's socket. libvirt's AppArmor profile lets a guest's QEMU create a socket of exactly
+    /// this form.
     pub fn stream(&self, vm: VmId) -> PathBuf {
         self.0.join(format!("q/in.tunnelmigrate.dest.{}", domain_name(vm)))
     }
@@ -178,7 +180,7 @@ impl Peer {
         Ok(serde_json::from_slice(&read_all(&mut self.open("offer").await?).await?)?)
     }
 
-    /// Returns when the destination has stored them.
+    /// Sends the guest's tracked connections, and returns when the destination has stored them.
     pub async fn send_connections(&self, connections: &str) -> io::Result<()> {
         let mut stream = self.open("connections").await?;
         stream.write_all(connections.as_bytes()).await?;
@@ -186,7 +188,7 @@ impl Peer {
         read_all(&mut stream).await.map(drop)
     }
 
-    /// Relays one connection to the destination's libvirtd. There is never a second one.
+    /// Relays one connection to the destination's libvirtd. No second connection is accepted.
     pub async fn relay_libvirt(&self, listener: UnixListener) -> io::Result<()> {
         let (client, _) = listener.accept().await?;
         gateway::pass_to_other(client, self.open("libvirt").await?).await

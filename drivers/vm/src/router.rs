@@ -8,10 +8,11 @@ use tokio::sync::mpsc;
 
 use crate::{Driver, DriverError, Hypervisor, Images};
 
-/// Hints wait here; one that does not fit is lost, and found by the next observation.
+/// Capacity of the event queue. An event that does not fit is dropped, and the next observation makes up for
+/// it.
 const EVENTS_MAX: usize = 256;
 
-/// All drivers of a node, as one.
+/// All drivers of a node, combined into one.
 pub struct Drivers {
     images: Arc<Images>,
     hypervisor: Arc<dyn Hypervisor>,
@@ -21,7 +22,7 @@ pub struct Drivers {
 }
 
 impl Drivers {
-    /// Without volumes, databases and applications.
+    /// Creates the drivers without support for volumes, databases and applications.
     pub fn new(images: Arc<Images>, hypervisor: Arc<dyn Hypervisor>) -> Self {
         Self {
             images,
@@ -51,7 +52,8 @@ impl Driver for Drivers {
             OpSubject::Unit(Unit::Vm(_)) => self.hypervisor.carry_out(op).await,
             OpSubject::Unit(Unit::Replica(_) | Unit::Head(_)) => self.volumes.carry_out(op).await,
             OpSubject::Disk(_) => {
-                // Backups are not units, so the scheduler has not moved them.
+                // Send a disk op to the database driver too, because the scheduler does not place backups and
+                // so has not moved them.
                 self.databases.carry_out(op).await?;
                 self.volumes.carry_out(op).await
             }
@@ -60,7 +62,7 @@ impl Driver for Drivers {
         }
     }
 
-    /// All or nothing: with one engine unreachable, what it holds is unknown, not gone.
+    /// Observes all drivers, and fails if any does. What an unreachable driver holds is unknown, not gone.
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         let (images, vms, volumes, databases, instances) = tokio::try_join!(
             self.images.observe(),
@@ -98,7 +100,7 @@ impl Driver for Drivers {
     }
 }
 
-/// Where no VMs run there is nothing else either.
+/// Stands in for the other drivers on a server that runs no VMs, and so nothing else either.
 struct Nothing;
 
 #[async_trait]

@@ -19,12 +19,12 @@ use fatfs::{DateTime, FileSystem, FormatVolumeOptions, FsOptions, TimeProvider};
 use scp_model::{op::EnsureVm, vm::GuestSetup};
 use sha2::{Digest as _, Sha256};
 
-/// Room for the largest user data, twenty keys and the file system itself; a FAT12 volume.
+/// Size of the FAT12 seed volume: enough for the largest user data, twenty keys and the file system itself.
 const VOLUME_BYTES: usize = 512 << 10;
-/// What cloud-init looks for, padded as FAT wants it.
+/// The volume label that cloud-init looks for, padded as FAT requires.
 const LABEL: [u8; 11] = *b"cidata     ";
 
-/// The order cannot be written as a seed.
+/// The VM's settings cannot be written as a seed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SeedError {
     #[error("{what} holds a control character")]
@@ -79,7 +79,8 @@ fn meta_data(order: &EnsureVm) -> Result<String, SeedError> {
     Ok(text)
 }
 
-/// DHCP on every card. The way out is that of the first: routes of the others come after it.
+/// Builds a network configuration with DHCP on every NIC. The first NIC provides the default route, and the
+/// routes of the others have lower priority.
 fn network_config(order: &EnsureVm) -> String {
     let one = [(order.mac, false)];
     let cards = order.cards.iter().map(|card| (card.mac, card.has_ipv6));
@@ -100,7 +101,7 @@ fn network_config(order: &EnsureVm) -> String {
     text
 }
 
-/// `52:54:00:…`
+/// Formats a MAC address as `52:54:00:…`.
 pub fn mac_text(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
@@ -127,13 +128,13 @@ fn quoted(text: &str) -> String {
     out
 }
 
-/// The volume's serial number, from the VM: two seeds are told apart.
+/// The volume's serial number, derived from the VM so that two seeds differ.
 fn volume_id(order: &EnsureVm) -> u32 {
     let digest = Sha256::digest(order.vm.0.as_bytes());
     u32::from_le_bytes([digest[0], digest[1], digest[2], digest[3]])
 }
 
-/// Every file is of one fixed moment: the volume depends on its contents only.
+/// Gives every file the same fixed time, so that the volume depends only on its contents.
 #[derive(Debug)]
 struct FixedTime;
 

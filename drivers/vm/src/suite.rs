@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::{DriverError, Hypervisor, console::ConsoleError};
 
-/// How the guest takes the power button.
+/// How the guest reacts to the power button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guest {
     Obedient,
@@ -61,29 +61,29 @@ pub fn minimal_vm(vm: VmId, epoch: Epoch, image: ImageId) -> EnsureVm {
     }
 }
 
-/// The world that a driver works in.
+/// The test environment in which a driver runs.
 #[async_trait]
 pub trait World: Send {
-    /// A driver on the world as it is now. A second one is `scpd` after a restart.
+    /// Opens a driver on the current environment. A second one simulates a restart of `scpd`.
     async fn open(&mut self) -> Arc<dyn Hypervisor>;
-    /// A complete order; the image of its guest is on the node.
+    /// Builds a complete request whose guest image is on the node.
     fn order(&self, vm: VmId, epoch: Epoch, guest: Guest) -> EnsureVm;
     /// Ends the VM's process as the kernel's out-of-memory killer would.
     async fn kill(&mut self, vm: VmId);
-    /// Puts an instance there that is not ours.
+    /// Adds a foreign instance that the platform did not create.
     async fn plant(&mut self, name: &str);
     async fn is_planted(&mut self, name: &str) -> bool;
     /// Whether any file of the VM is left.
     fn has_files(&self, vm: VmId) -> bool;
 }
 
-/// Longer than the slowest guest on the slowest machine takes for anything it is waited for here.
+/// Timeout of every wait. It exceeds what the slowest guest needs on the slowest machine.
 const PATIENCE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(100);
-/// An epoch with room below it.
+/// An epoch that leaves room for lower ones.
 const EPOCH: Epoch = Epoch(10);
 
-/// Puts a driver through every law.
+/// Runs all conformance tests against a driver.
 pub async fn all(world: &mut dyn World) {
     let driver = world.open().await;
     let mut events = driver.events().expect("a new driver has its events to give");
@@ -104,7 +104,7 @@ pub async fn all(world: &mut dyn World) {
     what_is_not_ours_is_an_orphan_and_stays(world, &*driver).await;
 }
 
-/// What the driver says of a VM when it is asked to observe.
+/// The driver's observation of a VM.
 async fn observed(driver: &dyn Hypervisor, vm: VmId) -> Option<VmFact> {
     let facts = driver.observe().await.expect("the engine is there");
     let mut of_vm = facts.into_iter().filter_map(|fact| match fact {
@@ -145,7 +145,7 @@ async fn until_said(driver: &dyn Hypervisor, vm: VmId, words: &str) -> String {
     said
 }
 
-/// Carries out an op that answers with the state of one VM.
+/// Executes an op that returns the state of one VM.
 async fn done(driver: &dyn Hypervisor, op: &Op) -> VmFact {
     let facts = driver.carry_out(op).await.unwrap_or_else(|error| panic!("{op:?}: {error}"));
     match facts.as_slice() {
@@ -171,7 +171,7 @@ async fn remove(world: &mut dyn World, driver: &dyn Hypervisor, vm: VmId) {
 async fn type_in(driver: &dyn Hypervisor, vm: VmId, keys: &[u8]) {
     let mut console = driver.console(vm).await.expect("a running VM has a console");
     console.write_all(keys).await.expect("the guest reads");
-    // The guest answers or goes; either way the keys have arrived.
+    // The guest responds or exits. Either way the keystrokes have arrived.
     let mut answer = [0; 1];
     let _ = timeout(PATIENCE, console.read(&mut answer)).await.expect("the guest reacts to keys");
 }
@@ -309,7 +309,7 @@ async fn a_panic_is_a_crash_and_its_last_words_remain(
     let crashed = until_run(driver, vm, RunState::Crashed).await;
     assert_eq!((crashed.epoch, crashed.started_at), (EPOCH, None));
     until_said(driver, vm, "panic").await;
-    // The restart policy starts it again; what it said before is still there.
+    // The restart policy restarts the guest; its earlier output is still there.
     assert_eq!(done(driver, &Op::EnsureVm(Box::new(order))).await.run, RunState::Running);
     until_said(driver, vm, "panic").await;
     remove(world, driver, vm).await;
@@ -320,7 +320,7 @@ async fn a_killed_process_is_a_crash(world: &mut dyn World, driver: &dyn Hypervi
     start(driver, &world.order(vm, EPOCH, Guest::Obedient)).await;
     world.kill(vm).await;
     until_run(driver, vm, RunState::Crashed).await;
-    // We stop what crashed already: from then on it is stopped.
+    // Stopping a crashed guest changes its state to stopped.
     assert_eq!(done(driver, &stop(vm, Duration::ZERO)).await.run, RunState::Stopped);
     remove(world, driver, vm).await;
 }

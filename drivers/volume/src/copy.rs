@@ -52,22 +52,22 @@ use crate::{
 pub(crate) const DISK: &str = "disk.qcow2";
 pub(crate) const BASE: &str = "base.img";
 pub(crate) const NODE: &str = "copy";
-/// Ids of exports that heads write to begin so.
+/// ID prefix of the exports that heads write to.
 const HEAD: &str = "x";
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// Whoever serves a guest's bytes needs no more rights than the guest's own process.
+/// The user that a replica's process runs as. It needs no more rights than the guest's own process.
 const USER: &str = "libvirt-qemu";
 
-/// What this node has of a volume's copy.
+/// Manages the volume replicas on this node.
 #[derive(Clone)]
 pub struct Copies {
     pub paths: Paths,
-    /// Where images are, by their digests.
+    /// The directory of the base images, which are named by digest.
     pub bases: PathBuf,
     pub native: Native,
 }
 
-/// Holds others off the process of a copy: the gate, and whoever makes it.
+/// An exclusive lock on a replica's process, taken by the gateway and by the code that creates it.
 pub struct Turn(#[allow(dead_code, reason = "it is held until it is dropped")] fs::File);
 
 impl Turn {
@@ -87,14 +87,14 @@ fn export(epoch: Epoch) -> String {
     epoch.0.to_string()
 }
 
-/// Who is served now, as its file says.
+/// The head that the replica currently serves, according to its file.
 pub fn served(paths: &Paths, volume: ResourceId) -> Option<Serves> {
     let text = fs::read_to_string(paths.running(volume).join("serves")).ok()?;
     let (epoch, node) = text.trim().split_once(' ')?;
     Some(Serves { epoch: Epoch(epoch.parse().ok()?), node: node.parse().ok()? })
 }
 
-/// Cuts everybody off, then serves the one who is named; under a [`Turn`].
+/// Disconnects all heads, then serves the given one. The caller holds a [`Turn`].
 pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> io::Result<()> {
     let note = |head: Serves| {
         scp_host::file::write_private(
@@ -103,7 +103,8 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
         )
     };
     if native::is_serving(paths, volume) {
-        // Emptied and not removed: the driver reports a process that has ended only while this file exists.
+        // Empty the file instead of removing it, because the driver reports an exited process only while this
+        // file exists.
         scp_host::file::write_private(paths.running(volume).join("serves"), "")?;
         native::request(paths, volume, Request::Serve(head.map(|head| head.epoch))).await?;
         return head.map_or(Ok(()), note);
@@ -119,7 +120,8 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
     note(head)
 }
 
-/// Ends what heads write through. Whatever they sent is carried out or dropped when this returns.
+/// Ends the exports that heads write through. When this returns, everything they sent has been executed or
+/// dropped.
 pub(crate) async fn cut_off(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::Result<()> {
     ignore_missing(fs::remove_file(paths.running(volume).join("serves")))?;
     if scp_mutant::on("old-head-served") {
@@ -128,7 +130,7 @@ pub(crate) async fn cut_off(paths: &Paths, volume: ResourceId, monitor: &mut Mon
     end_exports(monitor, HEAD).await
 }
 
-/// Ends the exports whose ids begin so, and waits until nothing of them is in progress.
+/// Ends the exports with this ID prefix, and waits for their requests to complete.
 pub(crate) async fn end_exports(monitor: &mut Monitor, prefix: &str) -> io::Result<()> {
     loop {
         let exports = monitor.order("query-block-exports", json!({})).await?;
@@ -138,7 +140,7 @@ pub(crate) async fn end_exports(monitor: &mut Monitor, prefix: &str) -> io::Resu
             return Ok(());
         }
         for export in exports.into_iter().filter(|export| export["shutting-down"] != true) {
-            // It may be on its way out already.
+            // The export may already be shutting down.
             let _ = monitor.order("block-export-del", json!({ "id": export["id"], "mode": "hard" })).await;
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -146,26 +148,26 @@ pub(crate) async fn end_exports(monitor: &mut Monitor, prefix: &str) -> io::Resu
 }
 
 impl Copies {
-    /// The epochs by which there are copies of a volume, old ones too.
+    /// The epochs of a volume's replicas on this node, including old ones.
     pub fn epochs(&self, volume: ResourceId) -> io::Result<Vec<Epoch>> {
         epochs(&self.paths, volume)
     }
 
-    /// What is here, read back from files and processes, but for what is on disks that are `away`.
+    /// Reads the local replicas back from files and processes, except those on disks that are `away`.
     pub fn facts(&self, volume: ResourceId, away: &BTreeSet<DiskId>) -> io::Result<Vec<ReplicaFact>> {
         let is_running = process::find(&self.paths.running(volume).join("copy.pid")).is_some();
         let epochs = self.epochs(volume)?;
         let newest = epochs.iter().max().copied();
         let fact = |epoch: Epoch| {
             let dir = self.paths.copy(volume, epoch);
-            // Whoever reads from a disk that hangs hangs with it.
+            // Skip disks that hang: a read from them would hang too.
             if place::disk_of(&self.paths, &dir).is_some_and(|disk| away.contains(&disk)) {
                 return None;
             }
             let files = ReplicaFiles::new(&self.paths, volume, epoch);
             let defect = files.defect();
             let size = size_of(&dir).ok().or(defect.map(|_| 0))?;
-            // The next order replaces a daemon whose file is no longer the one that it opened.
+            // Report a daemon as not running if its file has been replaced, so that the next op restarts it.
             let is_running = is_running && !matches!(files.verify(), Ok(None));
             let file = self.file_fact(volume).filter(|_| is_running && Some(epoch) == newest);
             let head = served(&self.paths, volume).filter(|_| is_running && Some(epoch) == newest);
@@ -184,7 +186,7 @@ impl Copies {
         Ok(epochs.into_iter().filter_map(fact).collect())
     }
 
-    /// Of the replica whose process runs.
+    /// The file status of a replica whose process is running.
     fn file_fact(&self, volume: ResourceId) -> Option<ReplicaFile> {
         let mut file = ReplicaFile::default();
         file.storage.format = Some(ReplicaFormat::Qcow2);
@@ -194,7 +196,8 @@ impl Copies {
         Some(ReplicaFile { is_converting: self.native.conversions.is_running(volume), ..file })
     }
 
-    /// Blocks its thread on the disk, as does [`Self::remove`].
+    /// Ensures that the replica exists and is served. Like [`Self::remove`], it blocks its thread on the
+    /// disk.
     pub async fn ensure(&self, order: &EnsureReplica) -> Result<(), DriverError> {
         let doing = format!("keeping a copy of volume {}", order.volume);
         let failed = |error: io::Error| disk_error(&doing, &error);
@@ -224,7 +227,8 @@ impl Copies {
             let _ = native::request(&self.paths, order.volume, Request::Clean).await;
             return self.stop(order.volume).await.map_err(failed);
         }
-        // Written before it holds: a head that was served once is never followed by an older one.
+        // Record the head before serving it, so that a head that was served once is never followed by an
+        // older one.
         let note = self.paths.volume(order.volume).join("served");
         let found = sealed::read_number(&note).map_err(failed)?;
         let (is_sealed, before) = (matches!(found, Found::Sealed(_)), Epoch(found.value().unwrap_or(0)));
@@ -236,7 +240,7 @@ impl Copies {
             if head.epoch > before {
                 record().map_err(failed)?;
             } else if !is_sealed {
-                // A full disk only postpones the checksum, here and below.
+                // Ignore errors here and below: a full disk only postpones adding the checksum.
                 let _ = record();
             }
         }
@@ -261,7 +265,8 @@ impl Copies {
         if native::status(&self.paths, volume).is_some_and(|status| status.check < order.storage.check) {
             stamp::drop_cached(&self.paths.copy(volume, order.epoch));
         }
-        // A running daemon rewrites its header from memory. One of release 0.3 fails instead.
+        // Have a running daemon rewrite the damaged header from memory. A daemon of release 0.3 fails
+        // instead.
         if files.has_damaged_header()
             && native::request(&self.paths, volume, Request::Checkpoint).await.is_err()
         {
@@ -300,11 +305,12 @@ impl Copies {
         Ok(defect.is_none())
     }
 
-    /// The file, whole or not at all.
+    /// Creates the replica's file atomically.
     async fn make(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
         let file = native::file_in(dir);
         if file.try_exists()? {
-            // An earlier release let everybody on the server read it. A needless change would look like a restore.
+            // An earlier release left the file world-readable. Fix that only if needed, because a needless
+            // change would look like a restore.
             let is_open = fs::metadata(&file)?.permissions().mode() & 0o077 != 0;
             return if is_open { close_to_others(&file) } else { Ok(()) };
         }
@@ -339,7 +345,7 @@ impl Copies {
         sync_dir(dir)
     }
 
-    /// Its process, which serves nobody yet.
+    /// Starts the replica's process, which serves no head yet.
     pub(crate) async fn start(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
         let running = self.paths.running(order.volume);
         let pid = running.join("copy.pid");
@@ -363,24 +369,24 @@ impl Copies {
         }
     }
 
-    /// Nobody may be served meanwhile.
+    /// Resizes the replica. No head may be served meanwhile.
     async fn resize(&self, order: &EnsureReplica) -> io::Result<()> {
         serve(&self.paths, order.volume, None).await?;
-        // A snapshot that is being read holds on to the size: it has to be repeated.
+        // A snapshot that is being read fixes the size, so end it. Its reader has to start over.
         frozen::thaw(&self.paths, order.volume).await?;
         let size_bytes = order.size_mib << 20;
         if native::is_serving(&self.paths, order.volume) {
             native::request(&self.paths, order.volume, Request::Grow { size_bytes }).await?;
         } else {
             let mut monitor = Monitor::open(&self.paths.copy_monitor(order.volume)).await?;
-            // So does a conversion.
+            // A conversion also fixes the size, so end it too.
             end_exports(&mut monitor, native::convert::EXPORT).await?;
             monitor.order("block_resize", json!({ "node-name": NODE, "size": size_bytes })).await?;
         }
         ReplicaFiles::new(&self.paths, order.volume, order.epoch).renew()
     }
 
-    /// Has nothing of the volume at or below the epoch.
+    /// Removes everything of the volume at or below the epoch.
     pub async fn remove(&self, volume: ResourceId, epoch: Epoch) -> Result<(), DriverError> {
         let doing = format!("removing a copy of volume {volume}");
         let failed = |error: io::Error| disk_error(&doing, &error);
@@ -403,7 +409,7 @@ impl Copies {
 
     async fn take_away(&self, volume: ResourceId, up_to: Epoch) -> io::Result<()> {
         let epochs = self.epochs(volume)?;
-        // The process is the newest copy's.
+        // The process belongs to the newest replica.
         if epochs.iter().all(|epoch| *epoch <= up_to) {
             self.stop(volume).await?;
         }
@@ -414,12 +420,12 @@ impl Copies {
     }
 }
 
-/// The epochs by which there are copies of a volume, old ones too.
+/// The epochs of a volume's replicas on this node, including old ones.
 pub(crate) fn epochs(paths: &Paths, volume: ResourceId) -> io::Result<Vec<Epoch>> {
     Ok(parsed_names(&paths.volume(volume))?.into_iter().map(Epoch).collect())
 }
 
-/// Bytes of the volume, as the replica in a directory has it.
+/// Size of the volume in bytes, according to the replica in a directory.
 fn size_of(dir: &Path) -> io::Result<u64> {
     let file = native::file_in(dir);
     if native::is_native(&file) { Ok(native::header_of(&file)?.size_bytes) } else { qcow2_size(&file) }
@@ -438,7 +444,7 @@ pub fn export_of(epoch: Epoch) -> String {
     export(epoch)
 }
 
-/// Whether a head may write to the copy here.
+/// Whether a head may write to this node's replica.
 pub fn admits(paths: &Paths, volume: ResourceId, head: (NodeId, Epoch)) -> bool {
     served(paths, volume) == Some(Serves { node: head.0, epoch: head.1 })
 }

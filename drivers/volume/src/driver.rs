@@ -42,12 +42,14 @@ use crate::{
     store::{self, ReplicaStore},
 };
 
-/// Hints wait here; one that does not fit is lost, and found by the next observation.
+/// Capacity of the event queue. An event that does not fit is dropped, and the next observation makes up for
+/// it.
 const EVENTS_MAX: usize = 256;
-/// Until a process that was started takes orders. Loading the program from a busy disk can take many seconds.
+/// Time allowed until a started process accepts commands. Loading the program from a busy disk can take many
+/// seconds.
 const UP_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// First word of the command line that makes the program a head, the gate, or a replica's process.
+/// First arguments that make the executable run as a head, the gateway or a replica's process.
 pub const HEAD: &str = "volume-head";
 pub const GATE: &str = "volume-gate";
 pub const STORE: &str = "volume-store";
@@ -55,13 +57,13 @@ pub const STORE: &str = "volume-store";
 #[derive(Debug, Clone)]
 pub struct Config {
     pub paths: Paths,
-    /// Where images are, by their digests.
+    /// The directory of the base images, which are named by digest.
     pub bases: PathBuf,
     pub identity: PathBuf,
     pub me: NodeId,
-    /// Where the gate of this node listens; those of others have the same port.
+    /// The address of this node's gateway. Other nodes' gateways use the same port.
     pub gate: std::net::SocketAddr,
-    /// The program that can be a head or the gate.
+    /// The executable that is started as a head or the gateway.
     pub program: PathBuf,
     pub keys: scp_host::keys::Keyring,
 }
@@ -71,13 +73,14 @@ pub struct Volumes {
     config: Config,
     copies: Arc<dyn ReplicaStore>,
     disks: Disks,
-    /// Held while the gate is looked for and started.
+    /// Held while the gateway is looked up and started.
     gate: tokio::sync::Mutex<()>,
-    /// Shared by ops on heads; held alone while one is replaced after an upgrade.
+    /// Lock shared by ops on heads, and held exclusively while a head is replaced after an upgrade.
     heads: tokio::sync::RwLock<()>,
     /// What the process of each replica had published when [`Self::supervise`] last reported it.
     published: Mutex<BTreeMap<ResourceId, Status>>,
-    /// Volumes whose new head is recorded and may have no process yet. That head is not lost.
+    /// Volumes whose new head is recorded but may have no process yet. Such a head must not be reported as
+    /// lost.
     starting: Mutex<BTreeSet<ResourceId>>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
@@ -99,7 +102,7 @@ impl Volumes {
             facts,
             events: Mutex::new(Some(events)),
         });
-        // Heads that went on while nobody was here.
+        // Adopt the heads that kept running while `scpd` was away.
         for volume in volumes_in(&driver.config.paths.data).unwrap_or_default() {
             if let Some(LastHead { epoch, ended: None }) = driver.last_head(volume) {
                 driver.follow(volume, epoch);
@@ -130,7 +133,7 @@ impl Volumes {
         Ok((disk, seen))
     }
 
-    /// Prepares an unused disk for copies. `known` are those that the city has here already.
+    /// Prepares an unused disk for replicas. `known` are the disks that the city already lists for this node.
     pub async fn add_disk(
         &self,
         device: &str,
@@ -138,12 +141,12 @@ impl Volumes {
         known: &BTreeSet<DiskId>,
     ) -> Result<(DiskId, DiskSeen), String> {
         let (disk, seen) = self.disks.add(device, disk, known).await?;
-        // A hint: the next observation tells it, too.
+        // This is only a hint: the next observation reports the disk too.
         let _ = self.facts.try_send(Fact::Disk { disk, seen: seen.clone() });
         Ok((disk, seen))
     }
 
-    /// A volume's bytes as they are now, and how many, from the copy of a node.
+    /// Returns a volume's size and current bytes from a node's replica.
     pub async fn read(
         &self,
         volume: ResourceId,
@@ -163,7 +166,7 @@ impl Volumes {
         FrozenVolume::there(&self.config.identity, node, gate, lineage).await
     }
 
-    /// Has the head on this node zero some of the blocks that no replica has intact. Returns their offsets.
+    /// Makes the head on this node zero some of the blocks that no replica has intact. Returns their offsets.
     pub async fn zero_damaged_blocks(&self, volume: ResourceId) -> io::Result<Vec<u64>> {
         let offsets = orders::zero_damaged(&self.paths().head_socket(volume)).await?;
         if !offsets.is_empty() {
@@ -195,7 +198,7 @@ impl Volumes {
         let run = match (ended, is_alive, said) {
             (Some(Ended::InOrder), ..) => HeadRun::Closed,
             (None, true, Some(said)) => HeadRun::Running(said.sync),
-            // It lives and is busy: nothing is known of it for the moment.
+            // The head is alive but busy, so its status is unknown for the moment.
             (None, true, None) => HeadRun::Running(Default::default()),
             (None, false, _) if is_starting => return None,
             (None, false, _) | (Some(Ended::ByForce), ..) => HeadRun::Lost,
@@ -203,7 +206,7 @@ impl Volumes {
         Some(HeadFact { volume, epoch, run })
     }
 
-    /// Passes on what a head says, and its end.
+    /// Forwards a head's status reports, and its exit.
     fn follow(&self, volume: ResourceId, epoch: Epoch) {
         let (facts, socket) = (self.facts.clone(), self.paths().head_socket(volume));
         let fact = move |run| Fact::Head(HeadFact { volume, epoch, run });
@@ -211,7 +214,7 @@ impl Volumes {
         tokio::spawn(async move {
             let hear = |said: orders::Said| drop(facts.try_send(fact(HeadRun::Running(said.sync))));
             let _ = orders::follow(&socket, hear).await;
-            // Its sockets close a moment before it is gone.
+            // The head's sockets close a moment before it exits.
             if process::wait_for_end(&pid).await.is_ok() {
                 let closed = LastHead { epoch, ended: Some(Ended::InOrder) };
                 let run = if LastHead::read(&paths, volume) == Some(closed) {
@@ -224,7 +227,7 @@ impl Volumes {
         });
     }
 
-    /// Whoever of other nodes asks for something comes through it.
+    /// Ensures that the gateway runs. All requests from other nodes come through it.
     pub async fn ensure_gate(&self) -> io::Result<()> {
         let (run, socket) = (&self.paths().run, self.paths().gate_socket());
         let _turn = self.gate.lock().await;
@@ -244,13 +247,14 @@ impl Volumes {
         start_listener(&gate, &command, &socket).await
     }
 
-    /// Starts the gate again if it has ended, and reports replicas whose daemon has ended or has news, or whose file another
-    /// program has changed.
+    /// Restarts the gateway if it has exited. Also reports replicas whose daemon has exited or has a new
+    /// status, or whose file another program has changed.
     pub async fn supervise(&self) -> io::Result<()> {
         let volumes = volumes_in(&self.paths().run)?;
         let published =
             volumes.iter().filter_map(|volume| Some((*volume, Status::read(self.paths(), *volume)?)));
-        // No fact describes snapshots, and their sizes change with the guest's writes.
+        // Ignore snapshots in the comparison: no fact describes them, and their sizes change with the guest's
+        // writes.
         let published: BTreeMap<_, _> =
             published.map(|(volume, status)| (volume, Status { snapshots: None, ..status })).collect();
         let before = std::mem::replace(&mut *lock(&self.published), published.clone());
@@ -259,7 +263,8 @@ impl Volumes {
             let running = self.paths().running(*volume);
             let pid = running.join("copy.pid");
             let is_serving = running.join("serves").exists();
-            // Only the daemon of a qcow2 file has a tripwire, and it publishes nothing.
+            // Only a qcow2 daemon has a tripwire (a watch for foreign changes to its file), and it publishes
+            // no status.
             let is_changed = || !published.contains_key(volume) && tripwire::is_triggered(&pid);
             if is_serving && (process::find(&pid).is_none() || is_changed())
                 || published.get(volume) != before.get(volume)
@@ -280,7 +285,7 @@ impl Volumes {
         self.replica_facts(vec![order.volume]).await.map_err(|error| disk_error(&doing, &error))
     }
 
-    /// On another thread, because the disks may be slow or hang.
+    /// Reads the facts of these replicas on another thread, because the disks may be slow or hang.
     async fn replica_facts(&self, volumes: Vec<ResourceId>) -> io::Result<Vec<Fact>> {
         let (copies, away) = (self.copies.clone(), self.disks.away());
         let read = move || volumes.into_iter().map(|volume| copies.facts(volume, &away)).collect();
@@ -302,7 +307,7 @@ impl Volumes {
                 self.start_waiting(order).await.map_err(failed)?;
                 return Ok(self.waiting_head(volume).map(Fact::Head).into_iter().collect());
             }
-            // It ran once. To run it again could bring writes back that were overtaken.
+            // Do not start this epoch's head again, because that could bring back superseded writes.
             Some(newest) if newest.epoch == epoch => {}
             Some(_) | None => {
                 let is_started = self.end_waiting(volume, epoch);
@@ -375,11 +380,12 @@ impl Volumes {
             Some(_) => orders::close(&self.paths().head_socket(volume)).await,
             None => Err(io::Error::other("it ended before")),
         };
-        // Noted before its process ends, or that would be taken for a crash.
+        // Record the end before the process exits, or the exit would be mistaken for a crash.
         let note = |ended| self.note_head(volume, LastHead { epoch, ended: Some(ended) });
         let closed = if closed.is_ok() { note(Ended::InOrder).await } else { closed };
         if closed.is_ok() && native::is_hosted(self.paths(), volume) {
-            // The process is only the replica's from now on, so a backup that reads it continues.
+            // Leave the process running for the replica that it hosts, so that a backup that reads the
+            // replica continues.
             let _ = fs::remove_file(self.paths().head_socket(volume));
             fs::remove_file(&pid)?;
         } else {
@@ -433,13 +439,13 @@ impl Driver for Volumes {
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         let failed = |error: io::Error| disk_error("looking at the volumes", &error);
-        // First: copies that are on them are seen when they are mounted.
+        // Check the disks first, because the replicas on them are visible only once they are mounted.
         let disks = self.disks.look().await;
         let mut facts: Vec<Fact> = disks.into_iter().map(|(disk, seen)| Fact::Disk { disk, seen }).collect();
         let volumes = volumes_in(&self.paths().data).map_err(failed)?;
         facts.extend(self.replica_facts(volumes.clone()).await.map_err(failed)?);
         for volume in volumes {
-            // One that was ended by our order left nothing but a note of its epoch.
+            // A head that we stopped has left nothing but a record of its epoch.
             if self.last_head(volume).is_some_and(|head| head.ended.is_none()) {
                 facts.extend(self.head_fact(volume).await.map(Fact::Head));
             }

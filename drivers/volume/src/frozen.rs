@@ -28,7 +28,8 @@ use crate::{
 
 /// Name of the export that is read.
 pub const EXPORT: &str = "frozen";
-/// The same export with digests. A qcow2 replica does not have it, nor does a process of release 0.3.
+/// Name of the export that also provides digests. A qcow2 replica does not have it, nor does a process of
+/// release 0.3.
 pub(crate) const EXPORT_WITH_DIGESTS: &str = "frozen/digests";
 const FILTER: &str = "filter";
 const SAVED: &str = "saved";
@@ -38,7 +39,7 @@ async fn has(monitor: &mut Monitor, node: &str) -> io::Result<bool> {
     Ok(nodes.as_array().into_iter().flatten().any(|known| known["node-name"] == node))
 }
 
-/// What heads write to.
+/// The block node that heads write to.
 pub(crate) async fn top(monitor: &mut Monitor) -> io::Result<&'static str> {
     Ok(if has(monitor, FILTER).await? { FILTER } else { NODE })
 }
@@ -52,7 +53,7 @@ fn saved_file(paths: &Paths, volume: ResourceId) -> io::Result<PathBuf> {
     Ok(place::dir_of_file(&dir).join(name))
 }
 
-/// Has the copy as it is now under [`EXPORT`], until [`thaw`].
+/// Exports the replica's current contents under [`EXPORT`], until [`thaw`].
 pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     let _turn = Turn::take(paths, volume).await?;
     if native::is_serving(paths, volume) {
@@ -60,7 +61,7 @@ pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
         return native::request(paths, volume, Request::Freeze { scratch: saved_file(paths, volume)? }).await;
     }
     let mut monitor = Monitor::open(&paths.copy_monitor(volume)).await?;
-    // What somebody left behind who was killed.
+    // Clean up what a killed process left behind.
     let before = served(paths, volume);
     take_away(paths, volume, &mut monitor).await?;
     let begun = begin(paths, volume, &mut monitor).await;
@@ -98,7 +99,7 @@ async fn begin(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::
     monitor.order("block-export-add", export).await.map(drop)
 }
 
-/// Ends it, if there is one.
+/// Ends the volume's snapshot, if there is one.
 pub async fn end(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     let _turn = Turn::take(paths, volume).await?;
     let before = served(paths, volume);
@@ -106,7 +107,7 @@ pub async fn end(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     if native::is_serving(paths, volume) { Ok(()) } else { copy::serve(paths, volume, before).await }
 }
 
-/// The same under a [`Turn`]; a qcow2 replica serves nobody afterwards.
+/// Thaws under a [`Turn`]. A qcow2 replica serves no head afterwards.
 pub(crate) async fn thaw(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     if native::is_serving(paths, volume) {
         native::request(paths, volume, Request::Thaw).await?;

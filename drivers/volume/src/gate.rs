@@ -48,7 +48,7 @@ const REPLICA_START_POLL: Duration = Duration::from_millis(50);
 /// The refusal of a second `freeze`. It is part of the protocol: a gateway outlives an upgrade of `scpd`.
 pub const BUSY: &str = "somebody else takes a snapshot of it at this moment; try again later";
 
-/// What the process is started with.
+/// The startup configuration of the process.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub paths: Paths,
@@ -61,9 +61,9 @@ struct Gate {
     store: Box<dyn ReplicaStore>,
     others: Box<dyn Others>,
     me: NodeId,
-    /// The connection of each volume's head: there is one.
+    /// The single connection of each volume's head.
     passing: Mutex<BTreeMap<ResourceId, AbortHandle>>,
-    /// Volumes whose copies here are being read as they were at one moment.
+    /// Volumes whose local replicas are being read through a snapshot.
     frozen: Mutex<BTreeSet<ResourceId>>,
 }
 
@@ -71,7 +71,7 @@ struct Gate {
 pub async fn run(config: Config, others: Box<dyn Others>) -> io::Result<()> {
     let directory = IdentityDirectory::open(&config.identity).map_err(io::Error::other)?;
     let me = directory.load_or_create_key().map_err(io::Error::other)?.id();
-    // First: it tells whether there is another one.
+    // Bind first, which reveals whether another gateway is running.
     let remote = TcpListener::bind(config.address).await?;
     scp_host::background::join(&config.paths.run)?;
     let socket = config.paths.gate_socket();
@@ -82,7 +82,7 @@ pub async fn run(config: Config, others: Box<dyn Others>) -> io::Result<()> {
     let store = store::open(config.paths.clone(), PathBuf::new());
     let gate =
         Arc::new(Gate { config, store, others, me, passing: Mutex::default(), frozen: Mutex::default() });
-    // Whoever read them was cut off with the gate before.
+    // The readers of frozen replicas were cut off with the previous gateway.
     for volume in volumes_in(&gate.config.paths.run)? {
         if let Err(error) = gate.store.thaw(volume).await {
             tracing::debug!(%volume, %error, "its copy does not run");
@@ -106,7 +106,7 @@ pub async fn run(config: Config, others: Box<dyn Others>) -> io::Result<()> {
                         }
                     });
                 }
-                // Too many open files, as a rule: it passes.
+                // The usual cause is too many open files, which is transient.
                 Err(error) => {
                     tracing::warn!(%error, "no connection can be taken");
                     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -206,7 +206,7 @@ impl Gate {
                 reply(&mut stream, &answer).await?;
                 match other {
                     Some(other) => gateway::pass_to_other(stream, other).await,
-                    // It knows why, and comes again.
+                    // The client knows why, and will reconnect.
                     None => Ok(()),
                 }
             }
@@ -226,21 +226,22 @@ impl Gate {
                 lock(&self.passing).insert(volume, passing.abort_handle());
                 match passing.await {
                     Ok(passed) => passed,
-                    // Cut off for the sake of a newer one.
+                    // The connection was cut in favour of a newer one.
                     Err(_) => Ok(()),
                 }
             }
         }
     }
 
-    /// Shows whoever asks the copy as it is now, until they have seen enough.
+    /// Serves the replica's current contents to a reader, until the reader is done.
     async fn show(
         &self,
         volume: ResourceId,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let paths = &self.config.paths;
-        // The replica of a new volume is in sync before its daemon has started.
+        // Wait for the socket, because a new volume's replica counts as in sync before its daemon has
+        // started.
         let deadline = tokio::time::Instant::now() + REPLICA_START_MAX;
         while !paths.copy_socket(volume).exists() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(REPLICA_START_POLL).await;
@@ -270,7 +271,8 @@ impl Gate {
         }
     }
 
-    /// Whatever the head sent before, on another connection, is carried out or dropped when this returns.
+    /// Admits a head's new connection. When this returns, everything that the head sent on an earlier
+    /// connection has been executed or dropped.
     async fn admit(&self, volume: ResourceId, head: (NodeId, Epoch)) -> io::Result<()> {
         if scp_mutant::on("old-head-served") {
             return Ok(());

@@ -52,7 +52,8 @@ pub use paths::Paths;
 pub use read::{FrozenVolume, Lineage, Region, SEGMENT_BYTES, Segment, SegmentMap};
 pub use write::VolumeWriter;
 
-/// The allocator returns freed memory only while it is being used, so an idle volume would keep its buffers.
+/// Returns freed memory to the kernel. The allocator does so only while it is in use, so an idle volume would
+/// keep its buffers.
 async fn return_memory() {
     const INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
     loop {
@@ -65,8 +66,8 @@ async fn return_memory() {
     }
 }
 
-/// The program as a head, the gate or a replica's process, if its command line says so; none: it is something else. `others` makes what else is
-/// reached through the gate.
+/// Runs the program as a head, the gateway or a replica's process, if its command line says so; otherwise
+/// returns `None`. `others` creates the other services that are reached through the gateway.
 pub fn run(
     arguments: &[String],
     others: impl FnOnce(&Paths) -> Box<dyn gate::Others>,

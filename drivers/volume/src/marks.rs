@@ -22,7 +22,7 @@ use crate::{
     stamp::ReplicaFiles,
 };
 
-/// About twice the longest [`Greeting`].
+/// Maximum length of a line, which is about twice the longest [`Greeting`].
 const LINE_BYTES_MAX: u64 = 768;
 
 #[derive(Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub(crate) struct Greeting {
     pub(crate) witnesses: WitnessRecord,
 }
 
-/// None: the gateway does not know marks.
+/// Returns `None` if the gateway does not support marks.
 pub(crate) async fn request_proof(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     volume: ResourceId,
@@ -42,7 +42,7 @@ pub(crate) async fn request_proof(
     stream.write_all(format!("marks {volume} {}\n", epoch.0).as_bytes()).await?;
     stream.flush().await?;
     let mut line = String::new();
-    // The buffer loses nothing: the gateway sends no more until it gets a flush number.
+    // Buffering loses no data, because the gateway sends nothing more until it gets a flush number.
     BufReader::new(stream.take(LINE_BYTES_MAX)).read_line(&mut line).await?;
     if line.is_empty() {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -53,14 +53,14 @@ pub(crate) async fn request_proof(
     Ok(Some(serde_json::from_str(&line)?))
 }
 
-/// Returns when the mark is durable. The replica must have flushed.
+/// Stores a mark, and returns when it is durable. The replica must have flushed.
 pub(crate) async fn store(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), mark: Mark) -> io::Result<()> {
     stream.write_all(&mark.flush.to_be_bytes()).await?;
     stream.flush().await?;
     stream.read_u8().await.map(drop)
 }
 
-/// The gateway's side.
+/// Serves the gateway's side of the protocol.
 pub(crate) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     paths: &Paths,

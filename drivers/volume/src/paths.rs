@@ -29,9 +29,10 @@ use scp_model::{Epoch, ResourceId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {
-    /// Survives a reboot.
+    /// The directory that survives a reboot.
     pub data: PathBuf,
-    /// Does not. Short: a socket's path has at most 107 bytes.
+    /// Directory that does not survive a reboot. It must be short, because a socket's path has at most 107
+    /// bytes.
     pub run: PathBuf,
 }
 
@@ -44,12 +45,12 @@ impl Paths {
         self.volume(volume).join(epoch.0.to_string())
     }
 
-    /// Where VMs have the files that are no volumes.
+    /// The directory of the VMs' files that are not volumes.
     pub fn files_of_vms(&self) -> PathBuf {
         self.data.with_file_name("compute").join("vms")
     }
 
-    /// Where disks are that were added for copies.
+    /// The directory of the disks that were added for replicas.
     pub fn disks(&self) -> PathBuf {
         self.data.with_file_name("disks")
     }
@@ -74,7 +75,7 @@ impl Paths {
         self.running(volume).join("copy.json")
     }
 
-    /// It names the head's process while the replica is inside that.
+    /// The replica's pid file. It names the head's process while the replica runs inside that.
     pub fn copy_pid(&self, volume: ResourceId) -> PathBuf {
         self.running(volume).join("copy.pid")
     }
@@ -83,7 +84,7 @@ impl Paths {
         self.running(volume).join("head.pid")
     }
 
-    /// It exists from the start of a planned interruption until the head has connected again.
+    /// This file exists from the start of a planned interruption until the head has reconnected.
     pub fn switching(&self, volume: ResourceId) -> PathBuf {
         self.running(volume).join("switching")
     }

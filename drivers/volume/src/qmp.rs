@@ -9,10 +9,10 @@ use tokio::{
     time::timeout,
 };
 
-/// An order takes milliseconds, unless the disk hangs.
+/// Timeout of a command, which takes milliseconds unless the disk hangs.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
 
-/// One who gives orders. Another one waits until this one is done.
+/// A QMP client. Another client waits until this one is done.
 pub struct Monitor {
     lines: Lines<BufReader<ReadHalf<UnixStream>>>,
     to: WriteHalf<UnixStream>,
@@ -26,7 +26,7 @@ impl Monitor {
         Ok(monitor)
     }
 
-    /// Gives an order and waits for its answer.
+    /// Executes a QMP command and waits for its reply.
     pub async fn order(&mut self, what: &str, arguments: Value) -> io::Result<Value> {
         let order = json!({ "execute": what, "arguments": arguments });
         self.to.write_all(format!("{order}\n").as_bytes()).await?;

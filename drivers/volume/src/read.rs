@@ -37,20 +37,21 @@ use crate::{
 
 /// The size of one request. It occupies a link of 100 Mbit/s for 84 ms.
 const PIECE_BYTES: u64 = 1 << 20;
-/// The pieces of two segments.
+/// Maximum number of requests in flight, which covers two segments.
 const IN_FLIGHT_MAX: usize = 8;
-/// Regions in one request for digests. After a crash, the replica may have to read their data first.
+/// Number of regions in one request for digests. After a crash, the replica may have to read their data
+/// first.
 const BATCH_REGIONS: u64 = 128;
 
 /// A volume's bytes, from the first to the last.
 pub type Contents = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
-/// The copy of this node.
+/// Reads this node's replica.
 pub async fn here(paths: &Paths, volume: ResourceId) -> io::Result<(u64, Contents)> {
     Ok(FrozenVolume::here(paths, Lineage { volume, ..Lineage::default() }).await?.into_contents())
 }
 
-/// The copy of another node.
+/// Reads another node's replica.
 pub async fn there(
     identity: &Path,
     node: NodeId,
@@ -61,7 +62,7 @@ pub async fn there(
     Ok(FrozenVolume::there(identity, node, gate, lineage).await?.into_contents())
 }
 
-/// Fails with [`io::ErrorKind::ResourceBusy`] while the replica has another reader.
+/// Requests a snapshot. Fails with [`io::ErrorKind::ResourceBusy`] while the replica has another reader.
 async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), volume: ResourceId) -> io::Result<()> {
     stream.write_all(format!("freeze {volume}\n").as_bytes()).await?;
     stream.flush().await?;
@@ -97,7 +98,7 @@ impl FrozenVolume {
         Self::open(stream, lineage).await
     }
 
-    /// `stream` leads to the process of a replica that is frozen.
+    /// Opens a transient snapshot. `stream` is connected to the process of a frozen replica.
     pub(crate) async fn open(mut stream: impl gate::Stream + 'static, lineage: Lineage) -> io::Result<Self> {
         let handshake = async {
             match client::open_structured(&mut stream, EXPORT_WITH_DIGESTS).await {
@@ -111,7 +112,7 @@ impl FrozenVolume {
         Ok(Self { pipeline: Pipeline::start(stream, IN_FLIGHT_MAX), size_bytes, lineage, has_digests })
     }
 
-    /// `stream` leads to the process of a replica that has this durable snapshot.
+    /// Opens a durable snapshot. `stream` is connected to the process of a replica that has it.
     pub(crate) async fn open_snapshot(
         mut stream: impl gate::Stream + 'static,
         lineage: Lineage,
@@ -164,7 +165,7 @@ impl FrozenVolume {
         })
     }
 
-    /// A replica without digests gets random ones, which match nothing and denote no hole.
+    /// Fetches digests. A replica without digests gets random ones, which match nothing and denote no hole.
     pub(crate) async fn digests(&self, kind: Kind, region: u64, count: usize) -> io::Result<Vec<u64>> {
         if !self.has_digests {
             return Ok(vec![RandomState::new().hash_one(region).max(1); count]);
@@ -198,12 +199,12 @@ impl FrozenVolume {
         Ok(bytes)
     }
 
-    /// The size and all bytes, with one piece in flight. Holes are not read.
+    /// Returns the size and a stream of all bytes, with one piece in flight. Holes are not read.
     pub fn into_contents(self) -> (u64, Contents) {
         self.into_contents_from(0)
     }
 
-    /// The same for the bytes from an offset on.
+    /// Returns the size and a stream of the bytes from `offset` on.
     pub fn into_contents_from(self, offset: u64) -> (u64, Contents) {
         let (length, zeros) = (self.clip(offset, u64::MAX), Bytes::from(vec![0; PIECE_BYTES as usize]));
         let scan = Scan { frozen: self, offset, digests: Vec::new(), zeros };
@@ -215,7 +216,7 @@ impl FrozenVolume {
 struct Scan {
     frozen: FrozenVolume,
     offset: u64,
-    /// Of the segments of the current region.
+    /// Digests of the segments of the current region.
     digests: Vec<u64>,
     zeros: Bytes,
 }

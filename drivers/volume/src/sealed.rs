@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use sha2::{Digest as _, Sha256};
 
-/// Two tabs, which no text has, and 32 bits.
+/// Length of the checksum suffix: two tabs, which no text contains, and 32 bits written as spaces and tabs.
 pub(crate) const SEAL_BYTES: usize = 34;
 
 pub(crate) enum Found<T> {

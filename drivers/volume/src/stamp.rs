@@ -41,21 +41,24 @@ const STAMP: &str = "stamp";
 /// The length of the image on which the replica is based, recorded when it was first linked.
 pub(crate) const BASE_LENGTH: &str = "base.length";
 const ACCEPTANCE: &str = "acceptance";
-/// One sector, overwritten in place: a power cut leaves the old or the new stamp, and a full disk does not prevent it.
+/// Size of a stamp: one sector, overwritten in place. A power cut leaves the old or the new stamp, and a full
+/// disk does not prevent the write.
 const STAMP_BYTES: usize = 512;
-/// The stamp's own change time is at most so much later than the time in it.
+/// Maximum lag of the stamp's own change time behind the time stored in it.
 const STAMP_LAG: Duration = Duration::from_secs(1);
-/// The replica's change time is at most so much later: a mark follows each write within about a second.
+/// Maximum lag of the replica's change time behind its stamp. A mark follows each write within about a
+/// second.
 const FILE_LAG: Duration = Duration::from_secs(5);
-/// No stalled mark explains a change of the replica that is so much later than its stamp.
+/// A change of the replica this long after its stamp cannot be explained by a stalled mark.
 const FILE_LAG_MAX: Duration = Duration::from_secs(60);
-/// Each file starts at a random generation. One that is further ahead of the stamp is that of another file.
+/// Maximum number of generations by which a file may be ahead of its stamp. Each file starts at a random
+/// generation, so one that is further ahead is another file.
 const GENERATION_LEAD_MAX: u64 = 1 << 32;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Stamp {
     mark: Mark,
-    /// Of the replica's file, which never shrinks.
+    /// Length of the replica's file, which never shrinks.
     length: u64,
     inode: u64,
     written_at: SystemTime,
@@ -65,15 +68,15 @@ struct Stamp {
     /// Another program changed the data under the storage daemon.
     #[serde(default)]
     is_overwritten: bool,
-    /// Of a file in the platform's format, whose header then has this generation or a later one.
+    /// Set for a file in the platform's format, whose header then has this generation or a later one.
     #[serde(default)]
     generation: Option<u64>,
-    /// These two fields of the header, for its repair.
+    /// Copies of two header fields, for repairing the header.
     #[serde(default)]
     key: Option<u64>,
     #[serde(default)]
     image_bytes: Option<u64>,
-    /// A repair could not prove that the file has the mark.
+    /// Whether a repair could not prove that the file holds the data of its mark.
     #[serde(default)]
     is_doubtful: bool,
 }
@@ -81,11 +84,12 @@ struct Stamp {
 impl Stamp {
     /// Describes a replica's file, and syncs that file.
     fn of(disk: &Path, mark: Mark) -> io::Result<Self> {
-        // Before the sync, which makes it durable.
+        // Read the header before the sync, so that what was read is durable afterwards.
         let header = native::is_native(disk).then(|| native::header_of(disk)).transpose()?;
         let disk = fs::File::open(disk)?;
         let file = disk.metadata()?;
-        // The file may have grown since its flush. A length that is not durable would look like a truncation after a power cut.
+        // Sync, because the file may have grown since its flush, and a length that is not durable would look
+        // like a truncation after a power cut.
         disk.sync_data()?;
         Ok(Self {
             mark,
@@ -110,7 +114,7 @@ fn find_stamp(path: &Path) -> io::Result<Found<Stamp>> {
     sealed::read(path, |text| serde_json::from_str(text).ok())
 }
 
-/// None: the stamp is missing or damaged, and proves nothing.
+/// Returns `None` if the stamp is missing or damaged, and so proves nothing.
 fn read_stamp(path: &Path) -> io::Result<Option<Stamp>> {
     find_stamp(path).map(Found::value)
 }
@@ -142,7 +146,7 @@ impl ReplicaFiles {
         Self { epoch, dir, running }
     }
 
-    /// On the same disk as the data, so that both are restored or lost together.
+    /// The stamp is on the same disk as the data, so that both are restored or lost together.
     fn stamp_path(&self) -> PathBuf {
         place::dir_of_file(&self.dir).join(STAMP)
     }
@@ -190,7 +194,8 @@ impl ReplicaFiles {
         Ok((!self.mark()?.covers(required)).then_some(Defect::Outdated))
     }
 
-    /// Whether the file was restored or replaced without its stamp, whose mark then proves nothing.
+    /// Whether the data file was restored or replaced without its stamp, in which case the stamp's mark
+    /// proves nothing.
     fn was_replaced_alone(&self, stamp: &Stamp, file: &fs::Metadata) -> io::Result<bool> {
         let own = fs::metadata(self.stamp_path())?;
         // A copy of the stamp has a later change time, whether or not it keeps the modification time.
@@ -198,7 +203,8 @@ impl ReplicaFiles {
             own.modified()? == changed_at(&own) && changed_at(&own) <= stamp.written_at + STAMP_LAG;
         let is_set_back =
             stamp.modified_at.is_some_and(|at| file.modified().is_ok_and(|now| now + FILE_LAG < at));
-        // The platform's store also writes without a head. Its generation is the better evidence.
+        // Skip the time check for the platform's format, which also writes without a head. Its generation is
+        // better evidence.
         let is_late = stamp.generation.is_none() && changed_at(file) > stamp.written_at + FILE_LAG_MAX;
         Ok(is_original
             && (stamp.inode != file.ino() || is_late || is_set_back && changed_at(file) > stamp.written_at))
@@ -255,7 +261,8 @@ impl ReplicaFiles {
         defect.filter(|_| epoch == self.epoch)
     }
 
-    /// Records the acceptance that the state has. Repeating one that was used does not renew it.
+    /// Records an administrator's acceptance of the replica, from the replicated state. Repeating an
+    /// acceptance that was already used does not renew it.
     pub(crate) fn set_acceptance(&self, index: Option<u64>) -> io::Result<()> {
         let path = self.running.join(ACCEPTANCE);
         match index {
@@ -289,13 +296,15 @@ impl ReplicaFiles {
         self.set_opened(Proof { mark: self.mark()?, trust })
     }
 
-    /// Whether the file with the snapshots can be used. Files that were copied while in use may be of different instants.
+    /// Whether the snapshot file can be used. Files that were copied while in use may be from different
+    /// instants.
     pub(crate) fn trusts_snapshots(&self, snapshots: &Path) -> io::Result<bool> {
         let trust = self.proof()?.trust;
         if !matches!(trust, Trust::Modified) {
             return Ok(!matches!(trust, Trust::Accepted));
         }
-        // A power cut can leave the stamp's new change time with its old contents. A restore also changes the snapshots' file.
+        // The stamp may only look modified: a power cut can leave its new change time with its old contents.
+        // A real restore would also have changed the snapshot file.
         let inode = fs::metadata(file_in(&self.dir))?.ino();
         let stamp = read_stamp(&self.stamp_path())?.filter(|it| !it.is_doubtful && it.inode == inode);
         let both = stamp.zip(found(fs::metadata(snapshots))?);
@@ -307,7 +316,8 @@ impl ReplicaFiles {
         write_volatile(&self.running.join("opened"), &Opened { inode, proof })
     }
 
-    /// The proof of a replica whose storage daemon runs. None: its files were deleted, changed or replaced meanwhile.
+    /// The proof of a replica whose storage daemon runs, or `None` if its files were deleted, changed or
+    /// replaced meanwhile.
     pub(crate) fn verify(&self) -> io::Result<Option<Proof>> {
         if self.is_overwritten()? {
             return Ok(None);
@@ -342,10 +352,10 @@ impl ReplicaFiles {
         Ok(if native::is_native(&file) { native::header_of(&file)?.witnesses } else { NO_WITNESSES })
     }
 
-    /// Stores a mark durably. The replica has flushed, and holds what the mark stands for.
+    /// Stores a mark durably. The replica must have flushed, and hold all data up to the mark.
     pub(crate) fn store(&self, mark: Mark) -> io::Result<()> {
         let before = self.proof()?.mark;
-        // A flush that is repeated after a reconnection may arrive behind a later one.
+        // Never lower the mark: a flush that is repeated after a reconnection may arrive after a later one.
         let mark = if before.epoch == mark.epoch { before.max(mark) } else { mark };
         write_stamp(&self.stamp_path(), &file_in(&self.dir), mark)?;
         if let Some(index) = self.acceptance() {
@@ -366,7 +376,7 @@ impl ReplicaFiles {
 
     /// Deletes the data of a stale replica, so that it is created again.
     pub(crate) fn discard(&self) -> io::Result<()> {
-        // The file before its stamp: a file without a stamp would pass for one of release 0.2.
+        // Delete the file before its stamp, because a file without a stamp would pass for one of release 0.2.
         let place = place::dir_of_file(&self.dir);
         crate::snapshots::files::remove_except(&place, 0)?;
         let files =
@@ -383,7 +393,7 @@ pub(crate) fn stamp_new(place: &Path, file: &Path) -> io::Result<()> {
 fn write_stamp(path: &Path, disk: &Path, mark: Mark) -> io::Result<()> {
     let stamp = Stamp::of(disk, mark)?;
     overwrite(path, &stamp)?;
-    // A stamp whose write has stalled would look like a restored one at the next start.
+    // Rewrite a stamp whose write has stalled, because it would look like a restored one at the next start.
     if changed_at(&fs::metadata(path)?) > stamp.written_at + STAMP_LAG {
         overwrite(path, &Stamp { written_at: SystemTime::now(), ..stamp })?;
     }
@@ -403,7 +413,7 @@ fn overwrite(path: &Path, stamp: &Stamp) -> io::Result<()> {
 
 /// Whether a qcow2 file without a stamp refers to clusters beyond its end.
 fn ends_early(disk: &Path) -> io::Result<bool> {
-    /// The header, the refcount table and one refcount block.
+    /// Smallest size of a qcow2 file: the header, the refcount table and one refcount block.
     const SMALLEST_BYTES: u64 = 3 * (64 << 10);
     if fs::metadata(disk)?.len() < SMALLEST_BYTES {
         return Ok(true);
@@ -421,7 +431,7 @@ fn changed_at(file: &fs::Metadata) -> SystemTime {
     UNIX_EPOCH + Duration::new(u64::try_from(file.ctime()).unwrap_or(0), nanoseconds)
 }
 
-/// None: the file is missing or unreadable as `T`, and proves nothing.
+/// Returns `None` if the file is missing or unreadable as `T`, and so proves nothing.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     Ok(found(fs::read(path))?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }

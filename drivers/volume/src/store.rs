@@ -89,7 +89,7 @@ impl ReplicaStore for Copies {
 
     async fn reset(&self, volume: ResourceId, head: Serves) -> io::Result<()> {
         let _turn = Turn::take(&self.paths, volume).await?;
-        // Under the lock: the city may have granted another head while this one waited.
+        // Check under the lock, because the city may have granted another head while this one waited.
         if copy::served(&self.paths, volume) != Some(head) {
             return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,

@@ -17,9 +17,9 @@ use crate::{
     paths::Paths,
 };
 
-/// The largest write.
+/// Maximum size of one write.
 const PIECE_BYTES: usize = 1 << 20;
-/// Bounds the memory of a writer to as many pieces.
+/// Maximum number of writes in flight, which bounds a writer's memory.
 const IN_FLIGHT_MAX: usize = 16;
 /// The unit in which zeros are skipped. A smaller one would split the data into more requests.
 const SKIP_BYTES: usize = 16 << 10;
@@ -96,7 +96,7 @@ impl VolumeWriter {
         Ok(())
     }
 
-    /// One request is in flight at a time, because snapshots may have to save its range.
+    /// Zeroes a range, with one request in flight at a time, because snapshots may have to save the old data.
     pub(crate) async fn zero(&mut self, range: std::ops::Range<u64>) -> io::Result<()> {
         for offset in range.clone().step_by(scp_store::REGION_BYTES as usize) {
             self.wait_until(0).await?;
@@ -123,7 +123,7 @@ impl VolumeWriter {
     async fn wait_until(&mut self, in_flight: usize) -> io::Result<()> {
         while self.requests.len() > in_flight {
             let Some(Err(mut error)) = self.requests.join_next().await.transpose()? else { continue };
-            // A head repeats a write to a full disk without answering it.
+            // Probe for the cause, because a head keeps retrying a write to a full disk without answering it.
             if error.kind() == io::ErrorKind::TimedOut {
                 let fault = orders::probe(&self.head_socket).await.err();
                 error = fault.filter(|it| it.kind() == io::ErrorKind::StorageFull).unwrap_or(error);

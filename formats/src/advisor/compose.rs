@@ -10,7 +10,7 @@ use crate::{Prepared, Settings, compose::Composition, push::Plan};
 pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &Input<'_>) -> Analysis {
     let (mut findings, mut sizes) = (Findings::default(), Settings::default());
     findings.all.extend(composition.findings.iter().cloned());
-    // A refused file has a size too.
+    // Plan without the findings, so that the size is known even if the Compose file would be refused.
     match Plan::composed(prepared, &Composition { findings: Vec::new(), ..composition.clone() }, None) {
         Ok(plan) => {
             (sizes.memory_mib, sizes.share_size_mib) = (Some(plan.memory_mib(None)), plan.share_size_mib())

@@ -19,14 +19,14 @@ use crate::{
     },
 };
 
-/// Detection reads no more of a file.
+/// Maximum number of bytes that detection reads of a file.
 const READ_BYTES_MAX: usize = 1 << 20;
 const SQLITE: &str = "SQLite";
 
 struct Product {
     name: &'static str,
     engine: Option<Engine>,
-    /// In code or settings.
+    /// The pattern of the product's use in code or settings.
     usage: &'static str,
     drivers: &'static str,
 }
@@ -71,7 +71,7 @@ const PRODUCTS: [Product; 6] = [
         drivers: "sqlite3 better-sqlite3 sqlite-jdbc",
     },
 ];
-/// With one of these, the engine is only a setting.
+/// Object-relational mappers. An application that uses one chooses its database engine by configuration.
 const MAPPERS: &str = "django wagtail sqlalchemy flask-sqlalchemy sequelize knex typeorm laravel/framework doctrine/dbal hibernate-core rails";
 const SERVICES: [(&str, &str); 3] = [
     ("Redis", "redis ioredis django-redis predis/predis jedis bull bullmq"),
@@ -81,13 +81,14 @@ const SERVICES: [(&str, &str); 3] = [
     ),
     ("a message broker", "celery pika amqplib php-amqplib/php-amqplib kafkajs"),
 ];
-/// Of a declared driver, where one use in the code has 1.
+/// Weight of a declared driver. One use in the code has weight 1.
 const DRIVER_WEIGHT: usize = 20;
-/// An engine with this many times the evidence of the other is taken to be the only one.
+/// If one engine has this many times the evidence of the other, the application is assumed to use only that
+/// engine.
 const CLEAR_LEAD: usize = 10;
 
 static PDO: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bnew\s+\\?PDO\b"));
-/// A variable from which code or settings take the database.
+/// Matches an environment variable from which the code or settings read the database connection.
 static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r#"(?:(?:env|ENV|environ|_SERVER)\w*(?:\.get)?\s*[(\[.]\s*['"]?|\$\{)((?:[A-Z]+_)*(?:DATABASE_(?:UR[LI]|HOST|NAME)|DB_(?:UR[LI]|DSN|HOST|NAME)|DATASOURCE_URL))\b"#,
@@ -98,7 +99,7 @@ static USAGE: LazyLock<Regex> =
 
 #[derive(Default)]
 pub(super) struct Engines {
-    /// By position in `PRODUCTS`: the weight of the evidence, and its first place.
+    /// For each index into `PRODUCTS`: the weight of the evidence, and where it was first found.
     evidence: BTreeMap<usize, (usize, SourceLine)>,
     is_php: bool,
     has_mapper: bool,
@@ -146,7 +147,7 @@ impl Engines {
                 (read[1].to_owned(), SourceLine::of(source, read.get_match().start()))
             });
         }
-        // A driver that is chosen by its name.
+        // PDO selects its driver by name.
         if let Some(pdo) = PDO.find(&source.code) {
             self.pdo.get_or_insert_with(|| SourceLine::of(source, pdo.start()));
         }
@@ -154,7 +155,7 @@ impl Engines {
             let Some(product) = (0..PRODUCTS.len()).find(|product| usage.get(product + 1).is_some()) else {
                 continue;
             };
-            // A product's optional backends must not decide for a VM.
+            // A large product's optional database backends must not lead to recommending a VM.
             let is_doubtful =
                 scope.is_optional(source.file) || source.syntax == Syntax::Xml && scope.is_product;
             if PRODUCTS[product].engine.is_some()
@@ -184,7 +185,8 @@ impl Engines {
                 ));
             }
         }
-        // After the dump, so that a table in both is reported where its rows are.
+        // Read the SQL files after the dump, so that a table found in both is reported in the dump, which has
+        // its rows.
         self.read_sql_files(scope, dump, findings);
         let all_stated = || settings.databases.iter().flatten();
         for name in all_stated().filter(|it| it.engine.is_none()).filter_map(|it| it.name.as_ref()) {
@@ -196,7 +198,7 @@ impl Engines {
         }
         let stated =
             all_stated().find_map(|it| it.engine.or_else(|| engine_in_name(it.name.as_ref()?.as_str())));
-        // SQLite is then only the default for a variable that is not set.
+        // If a variable holds the database URL, SQLite is only the fallback for when it is unset.
         let has_url = self.variable.as_ref().is_some_and(|(name, _)| name.contains("_UR"));
         let chosen = self.choose(dump, stated, findings);
         let Some((product, place)) = chosen.filter(|it| it.0.name != SQLITE || self.has_mapper || !has_url)
@@ -233,7 +235,7 @@ impl Engines {
         })
     }
 
-    /// The need for a database of which only the settings know.
+    /// Handles an application whose settings mention a database, but whose engine is unknown.
     fn unknown_engine(&self, settings: &Settings, findings: &mut Findings) -> Option<DatabaseNeed> {
         let warning = match &self.variable {
             Some((name, place)) => {
@@ -254,7 +256,7 @@ impl Engines {
         for file in scope.index.own_with_extension(&["sql"]) {
             let is_cut = scope.index.bytes(file).len() >= READ_BYTES_MAX;
             let Ok(mut found) = Dump::scan(file, &mut scope.index.text(file).as_bytes()) else { continue };
-            // The dump is often a file of the package.
+            // Skip the dump itself, which is often also a file of the package.
             if dump.is_some_and(|dump| {
                 dump.name.ends_with(crate::path::file_name(file)) && (is_cut || dump.bytes == found.bytes)
             }) {
@@ -349,7 +351,7 @@ impl Engines {
     }
 }
 
-/// Services are often named like `permits-mysql`.
+/// Guesses the engine from a service's name, such as `permits-mysql`.
 fn engine_in_name(name: &str) -> Option<Engine> {
     name.split('-').find_map(|word| match word {
         "mysql" | "mariadb" => Some(Engine::Mysql),

@@ -24,11 +24,12 @@ use crate::{
     },
 };
 
-/// The part of a file that shows its syntax, and how its lines end.
+/// Number of bytes at the start of a file from which its SQL dialect and line endings are detected.
 const START_BYTES: usize = 64 << 10;
 const STATEMENT_BYTES_MAX: usize = 128 << 10;
 const INSERT_BYTES_MAX: usize = 16 << 10;
-/// The rows of each table that are checked. Default accounts are among the first.
+/// Number of rows of each table that are checked for default accounts, which are usually among the first
+/// rows.
 const ROWS_MAX: usize = 100;
 const TABLES_MAX: usize = 10_000;
 
@@ -42,7 +43,7 @@ static POSTGRES: LazyLock<Regex> = LazyLock::new(|| {
         r"(?i)^-- PostgreSQL database|\bpg_catalog\.|CREATE EXTENSION|\w (?:big)?serial\b|\b(?:timestamptz|jsonb|bytea|plpgsql)\b|FROM stdin|standard_conforming",
     )
 });
-/// Not standard SQL, but too weak as a sign of the engine.
+/// Syntax that is not standard SQL, but too weak to identify the engine.
 static MYSQL_SYNTAX: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?im)`|/\*!|^\s*(?:#|DELIMITER\b)"));
 static ROWS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
@@ -50,19 +51,19 @@ static ROWS: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 
-/// What a dump shows.
+/// The findings from a dump.
 #[derive(Debug, Clone, Default)]
 pub struct Dump {
     pub(super) name: String,
-    /// With the line that shows it.
+    /// The engine, with the line that reveals it.
     pub(super) engine: Option<(Engine, usize)>,
-    /// Uncompressed.
+    /// Uncompressed size.
     pub(super) bytes: u64,
     pub(super) tables: usize,
     pub(super) findings: Findings,
 }
 
-/// Counts the bytes, and converts the line ends of a file that has only carriage returns.
+/// A reader that counts bytes, and converts line endings in a file that has only carriage returns.
 struct Lines<R> {
     input: R,
     has_carriage_returns: bool,
@@ -87,14 +88,14 @@ struct Scanner<'a> {
     accounts: BTreeMap<String, (Option<usize>, usize)>,
 }
 
-/// The rows of a `COPY` follow.
+/// Marks that the rows of a `COPY` follow.
 struct CopiedRows {
     table: String,
     password_position: Option<usize>,
 }
 
 impl Dump {
-    /// `sql` is uncompressed. Findings refer to it by `name`.
+    /// Scans uncompressed SQL. Findings refer to it by `name`.
     pub fn scan(name: &str, sql: &mut dyn Read) -> io::Result<Self> {
         let mut input = BufReader::with_capacity(START_BYTES, sql);
         let start = input.fill_buf()?;
@@ -118,13 +119,13 @@ impl Dump {
             scanner.examine(&rest, scanner.line());
         }
         let dump = scanner.dump;
-        // A decompressor reports damage only to a reader that reaches the end.
+        // Read to the end, because only then does a decompressor report damage.
         io::copy(&mut lines, &mut io::sink())?;
         Ok(Self { bytes: lines.bytes, ..dump })
     }
 }
 
-/// The syntax by which a file is split until one of its statements shows the engine.
+/// Guesses the SQL dialect with which to split a file until a statement reveals the engine.
 fn likely_syntax(start: &str) -> Syntax {
     let is_postgres = POSTGRES.is_match(start);
     if MYSQL.is_match(start) || !is_postgres && MYSQL_SYNTAX.is_match(start) {
@@ -133,11 +134,11 @@ fn likely_syntax(start: &str) -> Syntax {
     Syntax { engine: dump::Engine::Postgres, backslash_escapes: !is_postgres }
 }
 
-/// The start of a statement without its comments. Both texts have all of its line feeds.
+/// The start of a statement, without comments. Both fields retain all of its line feeds.
 #[derive(Default)]
 struct Excerpt {
     statement: Vec<u8>,
-    /// The same, with spaces in place of the contents of strings.
+    /// The excerpt with spaces in place of the contents of strings.
     code: Vec<u8>,
 }
 
@@ -147,7 +148,7 @@ impl Excerpt {
         let mut excerpt = Self::default();
         for (kind, token) in tolerant_tokens(&text[..text.len().min(limit)], syntax) {
             match kind {
-                // The body of a function is read as SQL, but need not be SQL.
+                // A function body in dollar quotes is scanned as SQL, although it may be in another language.
                 Kind::String if token[0] == b'$' => {
                     let tag = &token[..lexer::find(&token[1..], b"$").map_or(1, |end| end + 2)];
                     let body = &token[tag.len()..];
@@ -171,14 +172,14 @@ impl Excerpt {
         }
         match kind {
             Kind::Comment => self.code.extend(blanked(b"\n")),
-            // MariaDB's syntax takes a name in double quotes for a string.
+            // In MariaDB's syntax a name in double quotes is lexed as a string, so do not blank such strings.
             Kind::String if !matches!(token[0], b'"' | b'$') => self.code.extend(blanked(b"\n'")),
             _ => self.code.extend_from_slice(token),
         }
     }
 }
 
-/// All tokens of a text, which may end inside its last one.
+/// Tokenises a text that may be cut off in the middle of its last token.
 fn tolerant_tokens(mut text: &[u8], syntax: Syntax) -> impl Iterator<Item = (Kind, &[u8])> {
     std::iter::from_fn(move || {
         let cut = if *text.first()? == b'/' { Kind::Comment } else { Kind::String };
@@ -198,7 +199,7 @@ impl Scanner<'_> {
             let line = self.line();
             match self.script.next_piece()? {
                 None => return Ok(()),
-                // Only the name of the program that wrote the dump.
+                // Look only at the name of the program that wrote the dump.
                 Some((Piece::Comment, text)) if text.starts_with(b"-- ") => {
                     self.recognise(&String::from_utf8_lossy(&text[..text.len().min(24)]), line);
                 }
@@ -283,7 +284,7 @@ impl Scanner<'_> {
         let mut offset = rows.get_match().end();
         while let Some(start) = statement[offset..].find('(').map(|at| offset + at + 1) {
             let (values, length) = tables::items(&statement[start..]);
-            // Also the argument of MD5() and the like.
+            // This also finds the argument of `MD5()` and the like.
             let value = values.get(position).and_then(|(_, value)| value.split(['\'', '"']).nth(1));
             self.check_password(&table, value.unwrap_or_default(), || place(start));
             offset = start + length;
@@ -301,7 +302,7 @@ impl Scanner<'_> {
     fn read_rows(&mut self, rows: &CopiedRows) -> Result<(), DumpError> {
         let truncated = DumpError::Truncated { line: self.script.line, inside: "rows of a table" };
         let mut position = rows.password_position;
-        // The rest of the statement's line.
+        // Skip the rest of the line on which the statement ends.
         self.script.next_line()?;
         loop {
             let line = Some(self.line() + 1);
@@ -335,7 +336,7 @@ impl Scanner<'_> {
     }
 }
 
-/// What is not UTF-8 is taken as Latin-1.
+/// Decodes text, treating anything that is not UTF-8 as Latin-1.
 fn decode(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

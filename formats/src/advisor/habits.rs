@@ -115,7 +115,7 @@ pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findi
     }
 }
 
-/// Paths that work only on Windows. A product has them for its installations there.
+/// Reports paths that work only on Windows. A large product has such paths to support installation there.
 pub(super) fn windows(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
     if scope.is_product {
         return;
@@ -163,7 +163,8 @@ pub(super) fn uploads(source: &Source<'_>, settings: &Settings, findings: &mut F
     }
 }
 
-/// Lines of a crontab become cron jobs if they run a script of the package. Those of a manual are only reported.
+/// Turns crontab lines that run a script of the package into cron jobs. Such lines in a manual are only
+/// reported.
 pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, findings: &mut Findings) {
     let is_crontab = |file: &str| {
         file.to_lowercase().contains("cron")
@@ -219,7 +220,7 @@ pub(super) fn scheduled_jobs(scope: &Scope<'_>, settings: &mut Settings, finding
 
 fn job(scope: &Scope<'_>, schedule: &str, command: &str, position: usize) -> Option<CronJob> {
     let script = SCRIPT.captures(command)?;
-    // The longest end of the old server's path that the package has.
+    // Find the longest suffix of the script's path on the old server that exists in the package.
     let mut ends = std::iter::successors(Some(&script[2]), |path| Some(path.split_once('/')?.1));
     let file = ends.find(|end| scope.index.has(end))?;
     let stem = path::file_name(file).split('.').next()?.to_lowercase().replace('_', "-");

@@ -43,7 +43,7 @@ const SETTINGS_FILES: [&str; 9] =
 const SAMPLES: [&str; 6] = ["schema", "sample", "example", ".dist", "default", "template"];
 const DATABASE_WORDS: [&str; 9] =
     ["db", "bd", "database", "mysql", "pg", "postgres", "jdbc", "datasource", "sql"];
-/// A setting named only `host` belongs to what is named within this distance before it.
+/// How far back to search for the service to which a setting named only `host` belongs.
 const CONTEXT_BYTES: usize = 300;
 
 static QUOTED_SETTING: LazyLock<Regex> = LazyLock::new(|| {
@@ -140,7 +140,7 @@ impl Report<'_> {
         self.findings.add(observation.at(SourceLine::of(self.source, offset)));
     }
 
-    /// URLs, connection strings, and the arguments of calls.
+    /// Finds logins in URLs, connection strings, and call arguments.
     fn connections(&mut self) {
         let source = self.source;
         for url in URL.captures_iter(&source.text) {
@@ -177,7 +177,7 @@ impl Report<'_> {
             let value = setting.get(3).or(setting.get(4)).map_or("", |value| value.as_str());
             let lead = before(&source.text, offset, 16).trim_end_matches(['\'', '"', ' ', '(']);
             let is_pair = ["define", "env", "get", "Property", "put"].iter().any(|call| lead.ends_with(call));
-            // `'password' => 'Password'` labels a field.
+            // `'password' => 'Password'` is a form field's label, not a password.
             let is_label =
                 is_password_name(key) && value.starts_with(char::is_uppercase) && is_password_name(value);
             let is_constant = value == key && !is_default(value);
@@ -213,7 +213,7 @@ impl Report<'_> {
         }
     }
 
-    /// By the setting's name, or else by what precedes it.
+    /// Identifies the service by the setting's name, or else by the text before it.
     fn service(&self, offset: usize, key: &str) -> Service {
         let words = personal::words(key);
         let has = |stems: &[&str]| words.iter().any(|word| stems.iter().any(|stem| word.starts_with(stem)));
@@ -258,7 +258,8 @@ impl Report<'_> {
         }
     }
 
-    /// The name is shown only if it is an administrator's, because it is often the password too.
+    /// Reports a user. The name is shown only if it is an administrator's, because it is often the password
+    /// too.
     fn user(&mut self, offset: usize, user: &str) {
         if !user.is_empty() && !is_computed(user) {
             let whose = if ["root", "postgres", "sa"].contains(&user) {

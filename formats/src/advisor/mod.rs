@@ -50,9 +50,10 @@ use crate::{
     path,
 };
 
-/// A package with more files of code is a product, with features that an installation need not use.
+/// A package with more source files than this counts as a product: it has features that an installation may
+/// never use.
 const SMALL_FILES_MAX: usize = 150;
-/// In a product, code this far down is a library or a module.
+/// In a product, code nested deeper than this many directories counts as a library or a module.
 const CORE_DEPTH_MAX: usize = 1;
 const REFUSED: &str = "a push would refuse the package as it is";
 const BAD_LINK: &str = "this symbolic link leads to nothing inside the package, so it is left out";
@@ -85,13 +86,13 @@ const LANGUAGES: [(&str, &str, Option<Runtime>); 10] = [
     ("aspx", ".NET", None),
 ];
 
-/// What [`analyse`] is given.
+/// The input of [`analyse`].
 pub struct Input<'a> {
     pub name: Name,
     pub files: &'a dyn Files,
-    /// Of all files, unpacked.
+    /// Total unpacked size of all files.
     pub size_bytes: u64,
-    /// From the package's configuration files.
+    /// Settings from the package's configuration files.
     pub stated: &'a Settings,
     pub dump: Option<&'a Dump>,
     /// Symbolic links that a push would refuse.
@@ -101,7 +102,7 @@ pub struct Input<'a> {
 /// The package, as all inspections see it.
 struct Scope<'a> {
     index: Index<'a>,
-    /// None: a language that has no runtime here.
+    /// `None` for a language that has no runtime here.
     runtime: Option<Runtime>,
     is_product: bool,
 }
@@ -118,14 +119,14 @@ impl Scope<'_> {
         self.is_product && path::parent(file).split('/').any(|part| OPTIONAL_DIRECTORIES.contains(&part))
     }
 
-    /// The first line of a file that has a text.
+    /// Finds the first line of `file` that contains `text`.
     fn place_of(&self, file: &str, text: &str) -> SourceLine {
         let line = self.index.text(file).lines().position(|line| line.contains(text));
         SourceLine { file: file.to_owned(), line: line.map(|line| line + 1) }
     }
 }
 
-/// Fails only if the package holds no application at all.
+/// Analyses a package. Fails only if it holds no application at all.
 pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     let (index, mut findings) = (Index::new(input.files), Findings::default());
     let detection = detect_or_guess(input, &index, &mut findings)?;
@@ -160,7 +161,8 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     habits::scheduled_jobs(&scope, &mut settings, &mut findings);
     let database = engines.conclude(&scope, input, &mut settings, &mut findings);
     if verdict::is_persistent(input, &settings, &findings) {
-        // Stated shared directories would make it disposable. Other paths are writable only if they are named.
+        // Stating shared directories would make the application disposable. Paths outside it are writable
+        // only if they are listed.
         let outside = settings.shared.take().into_iter().flatten().filter(|it| it.path.starts_with('/'));
         if settings.runtime != Some(Runtime::Oci.into()) {
             let outside: Vec<String> = outside.map(|it| it.path).collect();
@@ -172,7 +174,7 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     Ok(verdict::conclude(input, runtime, database, settings, findings))
 }
 
-/// None for a file that does not run on the server.
+/// Returns `None` for a file that does not run on the server.
 fn server_syntax(file: &str, runtime: Option<Runtime>) -> Option<Syntax> {
     let is_in = |directories: &[&str]| path::parent(file).split('/').any(|part| directories.contains(&part));
     let is_for_browsers = || {
@@ -185,7 +187,8 @@ fn server_syntax(file: &str, runtime: Option<Runtime>) -> Option<Syntax> {
         .filter(|syntax| !(is_in(&TRANSLATIONS) || (*syntax == Syntax::JavaScript && is_for_browsers())))
 }
 
-/// What a push would refuse is still analysed, in the language that most of its files have.
+/// Detects the runtime. A package that a push would refuse is still analysed, in the language of most of its
+/// files.
 fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings) -> Result<Detection> {
     let count = |extension: &str| index.own_with_extension(&[extension]).len();
     let main = LANGUAGES.into_iter().filter(|it| count(it.0) > 0).max_by_key(|it| count(it.0));
@@ -196,7 +199,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     }
     let refusal = match detect(input.files, input.stated) {
         Ok(found) if found.settings.runtime != Some(Runtime::Static.into()) => return Ok(found),
-        // Pages beside programs are not a static site.
+        // HTML pages next to program code do not make a static site.
         Ok(found) if main.is_none_or(|it| it.2.is_some() || count(it.0) < count("html")) => return Ok(found),
         Ok(_) => None,
         Err(error) => Some(error),
@@ -224,7 +227,7 @@ fn detect_or_guess(input: &Input<'_>, index: &Index<'_>, findings: &mut Findings
     Ok(detection)
 }
 
-/// Takes over what a push would print.
+/// Adopts the findings that a push would print.
 fn adopt(detection: &Detection, stated: &Settings, findings: &mut Findings) {
     let is_about_version =
         |reason: &str| reason.contains("--runtime php7.4") || reason.contains("app analyse");

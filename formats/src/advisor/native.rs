@@ -27,9 +27,9 @@ use crate::{
 
 pub(super) const IMAGE_ADVICE: &str =
     "Install it in a VM. An OCI image that includes it would also run on PaaS";
-/// A test within this distance before a call is taken to guard it.
+/// A feature test within this many bytes before a call is assumed to guard the call.
 const GUARD_BYTES: usize = 1500;
-/// What this many central files use is needed, even if the code tests for it.
+/// A feature that is used in this many non-optional files counts as required, even if the code tests for it.
 const CENTRAL_FILES_MIN: usize = 4;
 
 static PHP_USE: LazyLock<Regex> = LazyLock::new(|| {
@@ -54,15 +54,15 @@ static MAPFILE: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?ism)^\s*MAP\s.*^\
 
 #[derive(Default)]
 pub(super) struct Native {
-    /// Each with the Debian package that provides it, or an empty name.
+    /// Requirements, each with the Debian package that provides it, or an empty name.
     needs: Vec<(Observation, String)>,
     extension_uses: Vec<(&'static str, Observation)>,
-    /// The first words of what PHP code tests for before it uses it.
+    /// Name prefixes of the features whose presence the PHP code tests before it uses them.
     tested: BTreeSet<String>,
     computed_command: Option<SourceLine>,
-    /// By extension or program: its first use in each file that is not optional.
+    /// For each extension or program: its first use in each file that is not optional.
     central_uses: BTreeMap<&'static str, Vec<SourceLine>>,
-    /// By program: the first computed command whose own line names it.
+    /// For each program: the first line that names it and runs a command built at run time.
     commands: BTreeMap<&'static str, SourceLine>,
 }
 
@@ -138,7 +138,8 @@ impl Native {
                 self.visit_commands(scope, source, PHP_RUN.find_iter(&source.code).filter(is_call));
             }
             Syntax::Plain | Syntax::Xml if path::file_name(source.file) == "Aptfile" => {
-                // As Debian's policy has it. Other words would be options of apt in the VM's first boot.
+                // Accept only valid Debian package names. apt could take anything else for an option at the
+                // VM's first boot.
                 let is_package = |name: &&str| {
                     name.starts_with(|c: char| c.is_ascii_alphanumeric())
                         && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
@@ -157,7 +158,7 @@ impl Native {
             Syntax::Plain | Syntax::Xml => {}
             Syntax::Class if CAN_RUN.is_match(&source.text) => self.visit_names(scope, source),
             _ if CAN_RUN.is_match(&source.text) => {
-                // `exec` is also a method of regular expressions and databases.
+                // Check the receiver, because `exec` is also a method of regular expressions and databases.
                 let is_call = |it: &regex::Match<'_>| {
                     let receiver = before(&source.code, it.start(), 15);
                     !it.as_str().starts_with("exec")
@@ -189,7 +190,7 @@ impl Native {
             };
             if source.is_global_call(offset) {
                 let blocker = lacks_extension(name).at(SourceLine::of(source, offset));
-                // A product has one file for each backend that it can use.
+                // A large product has a file for each backend that it supports, whether it is used or not.
                 let is_backend = scope.is_product && source.file.to_lowercase().contains(stem(name));
                 if !is_backend && !scope.is_optional(source.file) && !source.is_fallback(offset) {
                     self.count_use(name, SourceLine::of(source, offset));
@@ -253,7 +254,8 @@ impl Native {
         }
     }
 
-    /// In a file that runs computed commands, the strings that name a well-known program or a path to one.
+    /// Finds strings that name a well-known program or its path, in a file that runs commands built at run
+    /// time.
     fn visit_names(&mut self, scope: &Scope<'_>, source: &Source<'_>) {
         for (offset, string) in source.strings_from(0) {
             let is_path =
@@ -335,7 +337,7 @@ fn extension_package(name: &str) -> String {
     format!("php-{}", name.replace("mapscript", "mapscript-ng"))
 }
 
-/// What the names of an extension's functions and classes start with.
+/// The prefix of the names of an extension's functions and classes.
 fn stem(extension: &str) -> &str {
     extension.trim_end_matches(['2', 'd', 'u'])
 }

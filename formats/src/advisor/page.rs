@@ -22,7 +22,7 @@ details { margin-top: 1.5rem } summary { cursor: pointer; font-weight: 600 }
 @media print { body { background: none } section { border: 0; padding: 0 } }
 ";
 
-/// With several applications, it starts with their ranking.
+/// Renders the page. With several applications, it starts with their ranking.
 pub fn page(survey: &Survey) -> String {
     let is_ranked = survey.applications.len() != 1 || !survey.skipped.is_empty();
     let page = html! {

@@ -2,7 +2,8 @@
 
 /// The categories of article 9 of the GDPR.
 pub(super) const SPECIAL: &str = "special category";
-/// A term matches whole words of a name that follow each other, written together.
+/// Categories of personal data with their terms. A term matches consecutive whole words of a name, written
+/// together.
 const CATEGORIES: [(&str, &str); 9] = [
     (
         SPECIAL,
@@ -39,13 +40,13 @@ const CATEGORIES: [(&str, &str); 9] = [
     ),
     ("bank account", "iban creditcard cardnumber bankaccount nib contabancaria cuentabancaria ιβαν"),
 ];
-/// Words for "name", which count only beside other personal data.
+/// Words for "name". They count as personal data only in a table that has other personal data.
 const NAMES: [&str; 5] = ["name", "nome", "nombre", "ονομα", "onoma"];
-/// With one of these, a column describes the datum or is about a machine.
+/// A column whose name has one of these words holds no personal data: it is metadata, or is about a machine.
 const OTHERS: &str = "is has use show hide send allow enable enabled notify sent verified confirmed authenticated count \
     token template subject body format type status server host mac web url smtp expires date time at label pref";
 
-/// The words of `userEmail2` or `Data de Nascimento`, without accents.
+/// Splits a name such as `userEmail2` or `Data de Nascimento` into words, without accents.
 pub(super) fn words(name: &str) -> Vec<String> {
     const ACCENTED: &str = "áàâãäéèêíìóòôõúùüçñάέήίϊΐόύϋώς";
     const PLAIN: &str = "aaaaaeeeiioooouuucnαεηιιιουυωσ";

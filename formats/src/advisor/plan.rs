@@ -20,7 +20,7 @@ pub struct PlanFile {
     pub text: String,
 }
 
-/// What to write into one directory. It may hold secrets.
+/// The files to write into one directory. They may contain secrets.
 pub struct Plan {
     pub files: Vec<PlanFile>,
     /// Local files to copy, by their names in the directory.
@@ -30,7 +30,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The paths of the package and the dump are absolute.
+    /// Builds a plan. The paths of the package and the dump are absolute.
     pub fn new(analysis: &Analysis, package: &Path, dump: Option<&Path>) -> Self {
         let word = |path: &Path| quoted(&path.to_string_lossy());
         let dump = dump.map(word).filter(|_| analysis.database.is_some());
@@ -47,7 +47,7 @@ impl Plan {
 
 fn paas(analysis: &Analysis, package: &str, dump: Option<&str>) -> Plan {
     let (mut settings, mut copies) = (analysis.settings.clone(), Vec::new());
-    // An scp.toml may only name files beside it.
+    // Copy the overlays into the plan's directory, because an `scp.toml` may only name files next to it.
     for (number, source) in (1..).zip(settings.overlays.values_mut()) {
         let name = format!("overlay-{number}");
         copies.push((name.clone(), std::mem::replace(source, name.into())));
@@ -102,7 +102,8 @@ fn managed_database(analysis: &Analysis, name: &str) -> String {
     script
 }
 
-/// Leaves the login in `database.env`, which also marks the import as done.
+/// Returns shell commands that write the database login to `database.env`. That file also marks the import as
+/// done.
 fn database_login(name: &str, engine: Engine, dump: Option<&str>) -> String {
     let (scheme, variable) =
         if engine == Engine::Mysql { ("mysql", "MYSQL_PWD") } else { ("postgresql", "PGPASSWORD") };

@@ -12,15 +12,15 @@ pub struct Analysis {
     pub name: String,
     pub path: MigrationPath,
     pub reasons: Vec<String>,
-    /// As `--runtime` takes it. None: no runtime fits.
+    /// The runtime as `--runtime` accepts it; `None` if none fits.
     pub runtime: Option<String>,
     pub database: Option<DatabaseNeed>,
     pub effort: Level,
     pub risk: Level,
     pub capacity: Capacity,
-    /// The most severe first.
+    /// Findings, the most severe first.
     pub findings: Vec<Observation>,
-    /// What the analysis cannot tell.
+    /// What the analysis cannot determine.
     pub unknown: Vec<String>,
     #[serde(skip)]
     pub(super) settings: Settings,
@@ -32,13 +32,13 @@ pub struct Analysis {
 }
 
 impl Analysis {
-    /// Of its path.
+    /// The title of the migration path.
     pub fn title(&self) -> &'static str {
         if self.path == MigrationPath::Paas && self.database.is_none() { "PaaS" } else { self.path.title() }
     }
 }
 
-/// In the order of what the city has to operate itself.
+/// Migration paths, ordered by how much the city has to operate itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MigrationPath {
@@ -91,16 +91,16 @@ impl Level {
 
 #[derive(Debug, Clone, Serialize)]
 pub struct DatabaseNeed {
-    /// None: an engine that is not managed here, or [an unknown one](Self::UNKNOWN).
+    /// `None` for an engine that is not managed here, or [an unknown one](Self::UNKNOWN).
     #[serde(serialize_with = "engine_word")]
     pub engine: Option<Engine>,
     pub product: &'static str,
-    /// PostgreSQL's.
+    /// Required PostgreSQL extensions.
     pub extensions: BTreeSet<String>,
 }
 
 impl DatabaseNeed {
-    /// The product of an application that takes its database from its settings.
+    /// The product name used when the application's settings choose the database engine.
     pub const UNKNOWN: &str = "unknown";
 }
 
@@ -115,16 +115,16 @@ pub struct Capacity {
     pub vcpus: u64,
     pub memory_mib: u64,
     pub storage_mib: u64,
-    /// What it is estimated from.
+    /// The basis of the estimate.
     pub basis: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// It rules out a path.
+    /// The finding rules out a migration path.
     Blocker,
-    /// Somebody has to act, or to check.
+    /// The finding requires an action or a check.
     Warning,
     Note,
 }
@@ -177,19 +177,20 @@ pub struct Observation {
     #[serde(rename = "topic")]
     pub subject: Subject,
     pub severity: Severity,
-    /// It is a guess, or about code that may never run. It affects neither the path nor the effort.
+    /// The finding is a guess, or is about code that may never run. It affects neither the path nor the
+    /// effort.
     #[serde(rename = "suspected")]
     pub is_suspected: bool,
     pub message: String,
-    /// Empty if there is nothing to do.
+    /// Advice for the user, or empty if there is nothing to do.
     pub advice: String,
-    /// None: it is about the whole package.
+    /// `None` if the finding is about the entire package.
     pub file: Option<String>,
-    /// From 1. None: it is about the whole file.
+    /// Line number, starting at 1; `None` if the finding is about the entire file.
     pub line: Option<usize>,
     /// How often it was found. `file` and `line` show the first place.
     pub count: usize,
-    /// The first path that it leaves possible.
+    /// The first migration path that the finding leaves possible.
     pub requires: MigrationPath,
 }
 
@@ -242,7 +243,7 @@ impl Observation {
         Self { requires: MigrationPath::Iaas, ..Self::needs_vm(subject, message, advice) }
     }
 
-    /// A blocker in code that may never run.
+    /// Downgrades a blocker in code that may never run.
     pub(super) fn optional(self) -> Self {
         if self.severity != Severity::Blocker {
             return self;
@@ -251,7 +252,7 @@ impl Observation {
         Self { severity: Severity::Warning, requires: MigrationPath::Paas, advice, ..self.suspected() }
     }
 
-    /// A blocker in code that a test for a feature or a version guards.
+    /// Downgrades a blocker in code that a test for a feature or a version guards.
     pub(super) fn fallback(self) -> Self {
         Self {
             advice: "The code tests first whether it needs this, so it is probably unused".to_owned(),
@@ -263,7 +264,7 @@ impl Observation {
         Self { is_suspected: true, ..self }
     }
 
-    /// A blocker in code that most installations never run.
+    /// Downgrades a blocker in code that most installations never run.
     pub(super) fn unlikely(self) -> Self {
         Self { severity: Severity::Note, ..self.optional() }
     }
@@ -272,7 +273,7 @@ impl Observation {
         Self { file: Some(place.file), line: place.line, ..self }
     }
 
-    /// Such as `lib/db.php:12, and 3 more`.
+    /// Formats the location, such as `lib/db.php:12, and 3 more`.
     pub fn place(&self) -> String {
         let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
         let more = if self.count > 1 { format!(", and {} more", self.count - 1) } else { String::new() };
@@ -280,7 +281,8 @@ impl Observation {
     }
 }
 
-/// Findings with the same message are counted as one, at the first of their most severe places.
+/// Collects findings. Those with the same message are merged into one, located at the first occurrence of the
+/// highest severity.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Findings {
     pub all: Vec<Observation>,
@@ -290,12 +292,12 @@ pub(super) struct Findings {
     pub unknown: BTreeSet<String>,
     /// Debian packages that a VM needs.
     pub packages: BTreeSet<String>,
-    /// PostgreSQL's.
+    /// Required PostgreSQL extensions.
     pub extensions: BTreeSet<String>,
 }
 
 impl Findings {
-    /// Of each subject and severity. It bounds the memory that a dump can take.
+    /// Maximum findings per subject and severity. This bounds the memory that a dump can use.
     const MAX: usize = 500;
 
     pub fn add(&mut self, new: Observation) {
@@ -333,7 +335,7 @@ impl Findings {
     }
 }
 
-/// Such as `1.5 GiB`.
+/// Formats a size, such as `1.5 GiB`.
 pub(super) fn size(mib: u64) -> String {
     match (mib >> 10, (mib % 1024) * 10 / 1024) {
         (0, _) => format!("{mib} MiB"),
@@ -342,12 +344,12 @@ pub(super) fn size(mib: u64) -> String {
     }
 }
 
-/// With a capital letter and a full stop.
+/// Capitalises `text` and adds a full stop.
 pub(super) fn sentence(text: &str) -> String {
     let first = text.split(' ').next().unwrap_or_default();
     // Names from the code keep their case.
     let split = usize::from(!first.is_empty() && first.bytes().all(|byte| byte.is_ascii_lowercase()));
-    // A full stop would be pasted with a command.
+    // Add no full stop after a command, because users would paste it too.
     let stop = if text.is_empty() || text.ends_with('.') || text.contains(": scpctl") { "" } else { "." };
     format!("{}{}{stop}", text[..split].to_uppercase(), &text[split..])
 }

@@ -14,7 +14,7 @@ use crate::detect::{
     source::{Source, Syntax, before},
 };
 
-/// A statement, and what it does.
+/// SQL statements that need privileges which a managed database does not grant, each with a description.
 const WITHHELD: [(&str, &str); 9] = [
     (
         r"INTO\s+(?:OUTFILE|DUMPFILE)\s*(?:\\?['\x22?%:$]|\{)",
@@ -44,12 +44,12 @@ const WITHHELD: [(&str, &str); 9] = [
     ),
     (r"ALTER\s+SYSTEM\s+SET\s+shared_preload_libraries", "a library is loaded into the database server"),
 ];
-/// An import leaves these out or the platform does their job.
+/// Extensions that an import leaves out, or whose job the platform does.
 const REPLACED_EXTENSIONS: [&str; 5] = ["adminpack", "pg_buffercache", "pg_repack", "pgaudit", "pgstattuple"];
 const REPLACED_SETTINGS: [&str; 4] = ["gtid_purged", "gtid_slave_pos", "event_scheduler", "slow_query_log"];
 const ADVICE: &str = "Run the database in the VM, or remove this use and analyse the package again";
 
-/// A cheap test, before the expensive ones.
+/// A cheap prefilter that runs before the expensive patterns.
 static SUSPECT: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r"(?i-u)[tp]file|load_file|infile|soname|grant\s|copy\s|pg_read_|pg_ls_|language\s+pl|alter\s+system|set\s+(?:@@)?(?:global|persist)|create\s+extension|plugin[-_]load|preload_lib",
@@ -70,7 +70,8 @@ static SERVER_OPTION: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"(?m)^[ \t]*(?:plugin[-_]load(?:[-_]add)?|shared_preload_libraries)[ \t]*=[ \t]*'?([\w.]+)")
 });
 
-/// What SQL asks for, by offset. Extensions that are allowed go into the findings directly.
+/// Finds the SQL statements that need special privileges, with their offsets. Allowed extensions are added to
+/// the findings directly.
 pub(super) fn in_sql(
     sql: &str,
     is_statement: impl Fn(usize) -> bool,
@@ -81,7 +82,7 @@ pub(super) fn in_sql(
         return found;
     }
     for (statement, (_, effect)) in STATEMENTS.iter().zip(WITHHELD) {
-        // psql's \copy uses the client's files.
+        // Skip psql's `\copy`, which uses the client's files, not the server's.
         let offsets = statement.find_iter(sql).map(|it| it.start()).filter(|at| !sql[..*at].ends_with('\\'));
         found.extend(offsets.filter(|at| is_statement(*at)).map(|at| (at, withheld(effect))));
     }
@@ -134,7 +135,8 @@ fn server_setting(engine: Engine, name: &str) -> Option<Observation> {
 pub(super) fn visit(scope: &Scope<'_>, source: &Source<'_>, findings: &mut Findings) {
     let is_statement = |offset: usize| match source.syntax {
         Syntax::Plain | Syntax::Xml => true,
-        // A message may mention a statement. Only a query has it at its start, or after SQL.
+        // Ignore prose that only mentions a statement. In a real query, the statement starts the string or
+        // follows other SQL.
         _ => source.is_in_string(offset) && !is_prose(source, offset),
     };
     let mut found = in_sql(&source.text, is_statement, findings);

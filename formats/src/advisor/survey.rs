@@ -11,17 +11,17 @@ use serde::Serialize;
 use super::report::{Analysis, Capacity, Severity};
 use crate::{Error, Result};
 
-/// Also formats that cannot be read: the report then says so.
+/// Archive formats, including unreadable ones, which the report then mentions.
 const ARCHIVES: [&str; 15] = [
     ".zip", ".tar", ".tar.gz", ".tgz", ".tar.zst", ".war", ".jar", ".ear", ".whl", ".tar.bz2", ".tar.xz",
     ".7z", ".rar", ".deb", ".rpm",
 ];
-/// The letters of Portuguese, Spanish and Greek, and how each is written in a name.
+/// Transliterations of Portuguese, Spanish and Greek letters for use in names.
 const LETTERS: &str = "áàâãαά=a β=v ç=c γ=g δ=d éèêεέ=e ζ=z θ=th íïηήιίϊΐ=i κ=k λ=l μ=m ñν=n ξ=x óòôõοόωώ=o π=p ρ=r σς=s τ=t \
     úü=u υύϋΰ=y φ=f χ=ch ψ=ps \u{300}\u{301}\u{302}\u{303}\u{308}\u{327}=";
 const DUMPS: [&str; 7] = [".sql", ".sql.gz", ".sql.xz", ".sql.zst", ".sql.zip", ".sql.bz2", ".dump"];
 const DOCUMENTS: [&str; 8] = [".md", ".pdf", ".csv", ".ods", ".odt", ".xlsx", ".docx", ".xls"];
-/// A directory with one of these is itself an application.
+/// A directory that contains one of these entries is itself an application.
 const PARTS: [&str; 14] = [
     "src",
     "public",
@@ -43,12 +43,12 @@ const PARTS: [&str; 14] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub package: PathBuf,
-    /// `NAME.sql`, `NAME.sql.gz` or the like beside it.
+    /// The dump next to the package, such as `NAME.sql` or `NAME.sql.gz`.
     pub dump: Option<PathBuf>,
 }
 
 impl Member {
-    /// The name of its file in Latin letters without accents.
+    /// The package's file name, transliterated to Latin letters without accents.
     pub fn latin_name(&self) -> Option<Name> {
         let file = self.package.file_name()?.to_string_lossy().to_lowercase();
         let latin = |letter: char| {
@@ -65,9 +65,9 @@ impl Member {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Folder {
-    /// Its directories and archives.
+    /// The folder's directories and archives.
     pub members: Vec<Member>,
-    /// It has several of them, and nothing else but dumps and documents.
+    /// Whether the folder has several packages, and nothing else except dumps and documents.
     pub is_collection: bool,
 }
 
@@ -108,9 +108,9 @@ pub struct Skipped {
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Survey {
-    /// The least effort first, then the least risk, then the fewest warnings.
+    /// The applications, sorted by least effort, then least risk, then fewest warnings.
     pub applications: Vec<Analysis>,
-    /// Of all.
+    /// The total capacity of all applications.
     pub capacity: Capacity,
     /// What could not be analysed.
     pub skipped: Vec<Skipped>,

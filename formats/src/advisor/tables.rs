@@ -13,7 +13,7 @@ use crate::detect::{
     source::{Source, Syntax},
 };
 
-/// Of a table or a column in a finding.
+/// Maximum length of a table's or a column's name in a finding.
 const NAME_CHARS_MAX: usize = 64;
 const CONSTRAINTS: [&str; 10] =
     ["primary", "key", "unique", "index", "constraint", "foreign", "check", "fulltext", "spatial", "exclude"];
@@ -41,7 +41,8 @@ pub(super) struct Column {
     is_flag: bool,
 }
 
-/// The items of a list that ends at a closing parenthesis, with their offsets, and the offset after the list.
+/// Splits a list that ends at a closing parenthesis. Returns the items with their offsets, and the offset
+/// after the list.
 pub(super) fn items(list: &str) -> (Vec<(usize, &str)>, usize) {
     let (mut items, mut start, mut depth) = (Vec::new(), 0, 0);
     let (mut quote, mut is_escaped) = (None, false);
@@ -67,7 +68,7 @@ pub(super) fn items(list: &str) -> (Vec<(usize, &str)>, usize) {
     (items, list.len())
 }
 
-/// Without its schema, its quotation marks and what code joins to it.
+/// The name without its schema, its quotation marks and whatever code concatenates to it.
 pub(super) fn plain_name(text: &str) -> String {
     let is_part = |c: char| c.is_alphanumeric() || c == '_';
     let last = text.split(|c| !is_part(c)).rfind(|part| !part.is_empty());
@@ -106,7 +107,8 @@ impl Table {
             !column.is_flag || **category == Some(personal::SPECIAL)
         };
         let all = || self.columns.iter().zip(&categories).filter(counts);
-        // An address alone is as often that of a building.
+        // A postal address alone does not count as personal data, because it is just as often that of a
+        // building.
         all().find(|(_, category)| category.is_some_and(|it| it != "postal address"))?;
         let found: Vec<(&Column, &str)> = all()
             .filter_map(|(column, category)| {

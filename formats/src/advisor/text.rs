@@ -5,7 +5,7 @@ use super::{
     report::{Analysis, Capacity, Observation, Severity, Subject, sentence, size},
 };
 
-/// Of each subject and severity. JSON and the page have all.
+/// Maximum findings shown per subject and severity. JSON and the page have all of them.
 const SHOWN_MAX: usize = 8;
 
 impl Capacity {
@@ -19,7 +19,7 @@ impl Capacity {
     }
 }
 
-/// A package's text must not control the terminal.
+/// Joins lines and removes control characters, so that a package's text cannot control the terminal.
 fn joined(lines: &[String]) -> String {
     lines.iter().map(|line| line.trim_end().replace(char::is_control, "?") + "\n").collect()
 }
@@ -57,7 +57,7 @@ impl Analysis {
             format!("Capacity: {}", self.capacity.summary()),
             format!("          {}", self.capacity.basis),
         ]);
-        // Every key of a Compose file is accounted for.
+        // Show all findings for a Compose file, so that the report covers each of its keys.
         let shown_max = if self.settings.compose.file.is_some() { usize::MAX } else { SHOWN_MAX };
         for (heading, findings) in self.sections() {
             if !findings.is_empty() {
@@ -79,7 +79,7 @@ fn add_group(subject: Subject, findings: &[&Observation], shown_max: usize, line
     for (position, finding) in shown.iter().enumerate() {
         let place = finding.place();
         lines.push(format!("    {place}{}{}", if place.is_empty() { "" } else { ": " }, finding.message));
-        // Advice that several findings share follows the last of them.
+        // Print advice that several findings share only once, after the last of them.
         if !finding.advice.is_empty()
             && shown.get(position + 1).is_none_or(|next| next.advice != finding.advice)
         {

@@ -20,11 +20,11 @@ const INSTANCE_MEMORY_MIB: u64 = 512;
 const SHARE_MIB: u64 = 1 << 10;
 const DATABASE_STORAGE_MIB: u64 = 2 << 10;
 const DATABASE_MEMBERS: u64 = 3;
-/// The flavor `small`.
+/// The memory of the flavor `small`.
 const VM_MEMORY_MIB: u64 = 2 << 10;
 const VM_DISK_MIB: u64 = 20 << 10;
 const VOLUME_REPLICAS: u64 = 2;
-/// For indexes, the log and growth.
+/// Storage factor that allows for indexes, the log and growth.
 const STORAGE_FOR_EACH_DUMP_BYTE: u64 = 3;
 const REASONS_MAX: usize = 5;
 
@@ -146,7 +146,8 @@ fn reasons(analysis: &Analysis) -> Vec<String> {
     reasons
 }
 
-/// A VM is medium and an own database high. Warnings on three subjects add a level.
+/// Estimates the migration effort: medium for a VM, high for a self-managed database. Warnings on three
+/// subjects raise it by one level.
 fn effort(path: MigrationPath, findings: &[Observation]) -> Level {
     let warnings = findings.iter().filter(|it| it.severity == Severity::Warning && !it.is_suspected);
     let has_many = warnings.map(|it| it.subject).collect::<std::collections::BTreeSet<_>>().len() >= 3;
@@ -158,7 +159,7 @@ fn effort(path: MigrationPath, findings: &[Observation]) -> Level {
 }
 
 impl Analysis {
-    /// What the level of risk is counted from.
+    /// The risks from which the level of risk is computed.
     pub fn risks(&self) -> Vec<&'static str> {
         let has = |subject: Subject, severity: Severity| {
             self.findings.iter().any(|it| it.subject == subject && it.severity <= severity)
@@ -178,14 +179,14 @@ impl Analysis {
         risks.into_iter().filter_map(|(is_present, risk)| is_present.then_some(risk)).collect()
     }
 
-    /// Two, unless the application has files or a database on its disk.
+    /// Number of VMs: two, unless the application has files or a database on its disk.
     pub(super) fn vm_count(&self) -> u64 {
         let has_files = self.findings.iter().any(|it| it.subject == Subject::Files)
             || self.settings.shared.as_ref().is_some_and(|shared| !shared.is_empty());
         if self.path == MigrationPath::IaasDbaas && !has_files { 2 } else { 1 }
     }
 
-    /// Of a VM, with its own database if it has one.
+    /// Disk size of a VM, including its own database if it has one.
     pub(super) fn vm_disk_mib(&self) -> u64 {
         let has_database = self.path == MigrationPath::Iaas && self.database.is_some();
         VM_DISK_MIB + if has_database { self.database_storage_mib } else { 0 }
@@ -200,7 +201,7 @@ fn risk(analysis: &Analysis) -> Level {
     }
 }
 
-/// In whole GiB.
+/// The database's storage, rounded to whole GiB.
 fn database_storage_mib(input: &Input<'_>) -> u64 {
     let bytes = input.dump.map_or(0, |dump| dump.bytes).saturating_mul(STORAGE_FOR_EACH_DUMP_BYTE);
     (bytes.div_ceil(1 << 30) << 10).max(DATABASE_STORAGE_MIB)

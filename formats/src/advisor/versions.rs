@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// Descriptors that Tomcat does not read.
+/// Deployment descriptors of other application servers, which Tomcat does not read.
 const APPLICATION_SERVERS: [(&str, &str); 6] = [
     ("ejb-jar.xml", "Enterprise JavaBeans"),
     ("jboss-service.xml", "JBoss services"),
@@ -79,7 +79,8 @@ pub(super) fn inspect(
     Some(choice.to_string())
 }
 
-/// Names the newest version that meets the package's statement, unless all that get security updates do.
+/// Selects the newest runtime version that meets the package's requirement, unless every version that still
+/// gets security updates meets it.
 fn select_version(
     scope: &Scope<'_>,
     runtime: Runtime,
@@ -162,7 +163,7 @@ fn python(scope: &Scope<'_>, findings: &mut Findings) {
     let old_syntax = |file: &&str| {
         let text = Some(scope.index.text(file)).filter(|text| PYTHON_2.is_match(text))?;
         let source = super::Source::new(file, super::Syntax::Python, text);
-        // An import that is indented has an alternative.
+        // An indented import is probably conditional, with a fallback.
         let is_certain =
             |it: &regex::Match<'_>| it.as_str().starts_with("import") || !it.as_str().contains("import");
         PYTHON_2.find_iter(&source.code).find(is_certain).map(|it| SourceLine::of(&source, it.start()))

@@ -15,7 +15,7 @@ use crate::{
     config::FILE_BYTES_MAX, path, read,
 };
 
-/// Beside one of these, a Compose file probably serves the development of the source code.
+/// If one of these files is present, the Compose file is probably only for development.
 const SOURCE_MARKERS: [&str; 9] = [
     "package.json",
     "composer.json",
@@ -33,7 +33,7 @@ const WEB_KEY: &str = "web";
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Composition {
     pub services: BTreeMap<String, AppService>,
-    /// As `SERVICE/NAME`.
+    /// Variables, keyed as `SERVICE/NAME`.
     pub env: BTreeMap<String, String>,
     pub databases: Databases,
     /// Entries for the application's record of stated settings.
@@ -116,7 +116,7 @@ impl Prepared {
         Ok(())
     }
 
-    /// Ignore files do not hide a local folder's configuration.
+    /// Reads a file of the project. Ignore files do not hide a local folder's configuration.
     fn project_file(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let unreadable = |error: io::Error| Error::unreadable(Path::new(name), &error);
         let file = match &self.folder {
@@ -135,7 +135,8 @@ impl Prepared {
         file.map(|it| it.content.head(FILE_BYTES_MAX + 1).map_err(unreadable)).transpose()
     }
 
-    /// A database's directory is often unreadable for the user. Files such as `.gitkeep` do not count.
+    /// Whether a directory has content. A database's directory is often unreadable for the user. Files such
+    /// as `.gitkeep` do not count.
     fn has_files(&self, directory: &str) -> bool {
         let Some(folder) = &self.folder else {
             let mut names = self.package.tree().files().map(|it| it.0);
@@ -190,7 +191,7 @@ impl Project {
         for (name, service) in self.services {
             let mut spec = service.spec;
             if let Some(image) = &mut spec.image {
-                // skopeo refuses a tag beside a digest.
+                // Drop the tag, because skopeo refuses an image name with both a tag and a digest.
                 if let Some((_, digest)) = image.split_once('@') {
                     *image = format!("{}@{digest}", split_tag(image).0);
                 }

@@ -20,16 +20,18 @@ use super::{
 };
 use crate::{Database, path};
 
-/// Variables of the stock images, without their prefixes, that ask for nothing that a managed database lacks.
+/// Variables of the official database images, without their prefixes, that do not prevent replacement by a
+/// managed database.
 const PLAIN_VARIABLES: &str = "DB DATABASE USER USER_FILE PASSWORD PASSWORD_FILE HOST HOST_AUTH_METHOD ROOT_PASSWORD \
     ROOT_PASSWORD_FILE ROOT_HOST RANDOM_ROOT_PASSWORD ALLOW_EMPTY_PASSWORD ALLOW_EMPTY_ROOT_PASSWORD AUTO_UPGRADE \
     DISABLE_UPGRADE_BACKUP INITDB_SKIP_TZINFO DATA";
-/// The same for arguments, in lower case and without their leading dashes.
+/// Command-line arguments that a managed database can replace, in lower case and without their leading
+/// dashes.
 const PLAIN_ARGUMENTS: &str = "postgres mysqld mariadbd c character-set-server=utf8mb4 collation-server=utf8mb4-general-ci \
     innodb-file-per-table=1 lower-case-table-names=0 binlog-format=row log-bin log-bin=binlog";
 const DATA_DIRECTORIES: [&str; 3] = ["/var/lib/postgresql", "/var/lib/mysql", "/run/secrets"];
 
-/// What a managed database needs in order to stand in for an image.
+/// The settings with which a managed database replaces a database container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct StockDatabase {
     pub schema: Option<String>,
@@ -68,7 +70,8 @@ impl Service {
         split_tag(self.spec.image.as_deref().unwrap_or_default())
     }
 
-    /// None also for a service that only uses the image's client, as a backup job does.
+    /// The database engine that the service runs. Returns `None` for a service that only uses the image's
+    /// client, as a backup job does.
     pub(super) fn engine(&self) -> Option<Engine> {
         let program = self.spec.entrypoint.iter().chain(&self.spec.command).flatten().next();
         let is_server = program.is_none_or(|it| {
@@ -97,7 +100,8 @@ impl Service {
             .filter(|it| Name::new(it.as_str()).is_ok() && !scp_model::database::names::is_reserved(it))
     }
 
-    /// The oldest managed version that can stand in for the image's. Software for PostgreSQL 11 reads catalogs that 12 dropped.
+    /// The oldest managed version that can replace the image's version. Software for PostgreSQL 11 may read
+    /// catalogs that 12 dropped.
     fn version(&self, engine: Engine) -> Option<&'static str> {
         let numbers = |text: &str| text.split('.').map_while(|it| it.parse().ok()).collect::<Vec<u32>>();
         let mut wanted = numbers(self.image().1.split('-').next()?);
@@ -107,13 +111,13 @@ impl Service {
         Software::Engine(engine).recipes().map(|it| it.version).find(|it| numbers(it) >= wanted)
     }
 
-    /// The setting for its variable `TZ`, which decides what `NOW()` returns in the image.
+    /// Translates the service's `TZ` variable, which determines what `NOW()` returns, into an engine setting.
     fn time_zone(&self, engine: Engine) -> Option<(String, String)> {
         let zone = self.variable(&["TZ"]).filter(|it| settings::is_zone_name(it))?;
         Some((settings::find(engine, "timezone")?.name.to_owned(), zone.clone()))
     }
 
-    /// The engine's settings for its arguments. None: an argument has no equivalent.
+    /// The engine's settings for the service's arguments, or `None` if an argument has no equivalent.
     fn settings(&self, engine: Engine) -> Option<Vec<(String, String)>> {
         let arguments = self.spec.command.iter().flatten().map(|it| it.trim_start_matches('-'));
         let setting = |argument: &str| {
@@ -186,7 +190,8 @@ impl Project {
         all
     }
 
-    /// Reports the decision. None: the service is no database.
+    /// Decides whether a service is replaced, and reports the decision. Returns `None` if it is not a
+    /// database.
     fn decide(
         &mut self,
         name: &str,
@@ -244,7 +249,7 @@ impl Project {
             return Form::parse(recorded);
         }
         let (service, program) = (&self.services[name], &before.program);
-        // Other clients of the API leave no record.
+        // A push by another API client leaves no record, so infer it from the application.
         if program.database_hosts.iter().any(|it| it == name) {
             let bound = || before.databases.iter().filter_map(|it| Engine::from_word(&it.engine));
             let engine = bound().find(|it| Some(*it) == service.engine()).or_else(|| bound().next())?;
@@ -258,7 +263,8 @@ impl Project {
         {
             return Some((Form::Container, engine));
         }
-        // A database that the file no longer has was renamed, unless another service has succeeded it already.
+        // A database service that is no longer in the file is assumed to be renamed to this one, unless
+        // another service has already taken it over.
         let records = before
             .stated
             .iter()
@@ -267,7 +273,7 @@ impl Project {
         gone.into_iter().map(|it| it.1).find(|old| old.1 == engine && present.iter().all(|it| it.1 != *old))
     }
 
-    /// Why a managed database might not do what the container does.
+    /// Returns a reason why a managed database might not be able to replace the container, if there is one.
     fn obstacle(&self, name: &str, engine: Engine, has_files: &dyn Fn(&str) -> bool) -> Option<String> {
         let service = &self.services[name];
         let ((repository, tag), schema) = (service.image(), service.schema(engine));
@@ -330,11 +336,11 @@ fn managed(service: &Service, engine: Engine, before: Option<&v1::App>) -> Datab
     let is_bound = before.is_some_and(|it| it.databases.iter().any(|it| it.engine == engine.word()));
     let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
     let stock = StockDatabase {
-        // As in the image, a name counts only at the creation.
+        // As in the image, the schema's name applies only at creation.
         schema: service.schema(engine).filter(|_| !is_bound).cloned(),
         version: service.version(engine).map(str::to_owned),
         extension: service.image().0.ends_with("/postgis").then(|| "postgis".to_owned()),
-        // The image sorts by en_US.utf8.
+        // Match the official image, which sorts by en_US.utf8.
         locale: (engine == Engine::Postgres).then(|| "en-US".to_owned()),
         settings: settings.collect(),
     };

@@ -4,15 +4,15 @@ use self::Treatment::{Ignored, Refused, Warned};
 use super::{Map, Report};
 
 pub(super) enum Treatment {
-    /// With the reason.
+    /// The key is ignored; holds the reason.
     Ignored(&'static str),
     /// Ignored, although the service may behave differently.
     Warned(&'static str),
-    /// With the remedy.
+    /// The key is refused; holds the remedy.
     Refused(&'static str),
 }
 
-/// Keys are separated by spaces.
+/// A table of key treatments. Each entry's keys are separated by spaces.
 type Table = &'static [(&'static str, Treatment)];
 
 pub(super) const NEEDS_VM: &str = "Remove it if the service works without it, or run the software in a VM";
@@ -105,7 +105,7 @@ pub(super) const FILE: Table = &[
 ];
 
 impl Report {
-    /// Reports the keys that remain of a mapping.
+    /// Reports the keys of a mapping that were not consumed, as `table` prescribes.
     pub fn remaining(&mut self, keys: Map, table: Table) {
         for (key, node) in keys.into_iter().filter(|it| !it.0.starts_with("x-")) {
             let place = &node.place;

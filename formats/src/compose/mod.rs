@@ -34,7 +34,7 @@ use self::{
 };
 use crate::{Error, Result, advisor::Observation, config, path};
 
-/// In Docker Compose's order of preference.
+/// File names, in Docker Compose's order of preference.
 const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 const OVERRIDES: [&str; 4] = [
     "compose.override.yml",
@@ -42,7 +42,7 @@ const OVERRIDES: [&str; 4] = [
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 ];
-/// The text of all files, each time that it is read, and all inserted values.
+/// Maximum total text: all files, counted each time that they are read, and all inserted values.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 const OVERRIDES_MAX: usize = 16;
 
@@ -82,7 +82,8 @@ struct Reader<'a> {
     files: BTreeMap<String, String>,
 }
 
-/// Fails if a file is missing or is not YAML. All other faults are [findings](Project::findings).
+/// Reads a Compose project. Fails if a file is missing or is not YAML. All other faults are
+/// [findings](Project::findings).
 pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Result<Project> {
     let mut reader = Reader {
         read_file,
@@ -117,7 +118,7 @@ pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Re
 }
 
 impl Project {
-    /// A blocker is a refusal.
+    /// Returns the findings. A blocker means that the project is rejected.
     pub fn findings(&self) -> &[Observation] {
         &self.report.findings
     }
@@ -155,7 +156,7 @@ impl Reader<'_> {
         self.load_variables(options)?;
         let name = root.text_of("name").filter(|it| !it.contains('$')).unwrap_or(name);
         self.variables.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| name.to_owned());
-        // Files write ${PWD}/data for ./data.
+        // Compose files often write `${PWD}/data` for `./data`, so define `PWD` as the project's folder.
         self.variables.entry("PWD".into()).or_insert_with(|| ".".into());
         let mut overrides = options.overrides.clone();
         let listed = self.variables.get("COMPOSE_FILE").filter(|_| overrides.is_empty());

@@ -6,12 +6,14 @@ use scp_client::v1;
 
 use super::{Node, Place, Project, Report, keys, report::items};
 
-/// The ports of TLS, mail, databases, queues and other protocols that the router does not speak to a service.
+/// Ports of TLS, mail, databases, queues and other protocols that are not plain HTTP, so the router cannot
+/// forward to them.
 const NOT_HTTP: [u16; 28] = [
     21, 22, 25, 53, 110, 143, 162, 389, 443, 465, 514, 587, 636, 993, 995, 1025, 1433, 1883, 2222, 3306,
     4433, 5432, 5672, 6379, 8443, 9443, 11211, 27017,
 ];
-/// Search engines and the consoles of mail catchers and queues often have no login, so only `--web` routes to them.
+/// Ports of search engines, and of the consoles of mail catchers and queues. These often have no login, so
+/// only `--web` routes to them.
 const INTERNAL: [u16; 7] = [1080, 5555, 8025, 8123, 8983, 9200, 15672];
 
 /// A range of a service's ports; usually of one.
@@ -102,7 +104,8 @@ impl Project {
             };
             candidates.extend(service.ports.iter().filter(is_http).map(|it| (name, it)));
         }
-        // An update must not publish another service, such as a database's console that the file has gained.
+        // Prefer the service that was published before. An update must not expose another, such as a database
+        // console that was added to the file.
         let earlier = before.and_then(|it| it.program.services.iter().find(|it| it.1.http_port.is_some()));
         if let Some((name, _)) = earlier.filter(|it| self.services.contains_key(it.0)) {
             candidates.retain(|it| it.0 == name);

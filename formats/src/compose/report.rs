@@ -5,14 +5,14 @@ use std::sync::Arc;
 use super::yaml::{Map, Node, Value};
 use crate::advisor::{MigrationPath, Observation, Severity, Subject};
 
-/// Of each severity.
+/// Maximum number of findings per severity.
 const FINDINGS_MAX: usize = 200;
 
 #[derive(Clone, Default)]
 pub(super) struct Place {
     pub file: Arc<str>,
     pub line: usize,
-    /// The nearest key, with which a finding starts.
+    /// The nearest YAML key, which a finding's message starts with.
     pub key: Arc<str>,
 }
 
@@ -34,7 +34,7 @@ impl Report {
         self.add(Severity::Note, place, message.as_ref(), "");
     }
 
-    /// Equal findings are counted, but a refusal is listed for each line.
+    /// Adds a finding. Equal findings are counted, but a refusal is listed for each line.
     fn add(&mut self, severity: Severity, place: &Place, message: &str, remedy: &str) {
         let separator = if place.key.is_empty() { "" } else { ": " };
         let message = format!("{}{separator}{message:.600}", place.key);
@@ -72,12 +72,12 @@ impl Report {
         Map::new()
     }
 
-    /// The keys of an item whose short form is the value of `key`.
+    /// Returns an item's keys. An item in short form is treated as the value of `key`.
     pub fn long_form(&mut self, item: Node, key: &str) -> Map {
         if item.text().is_some() { Map::from([(key.to_owned(), item)]) } else { self.map(Some(item)) }
     }
 
-    /// None for an absent, empty or refused value. `form` describes what `parse` accepts.
+    /// Returns `None` for an absent, empty or refused value. `form` describes what `parse` accepts.
     pub fn parsed<T>(&mut self, node: Option<Node>, form: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
         let node = node.filter(|it| !matches!(it.value, Value::Null) && it.text() != Some(""))?;
         let value = node.text().and_then(parse);

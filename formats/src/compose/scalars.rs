@@ -1,6 +1,7 @@
 //! Compose's notations for images, durations, sizes and commands.
 
-/// The full reference: `redis` is `library/redis:latest`, in skopeo's default registry. It may have both a tag and a digest.
+/// Expands an image name to a full reference: `redis` becomes `library/redis:latest`, in skopeo's default
+/// registry. The result may have both a tag and a digest.
 pub(super) fn image(text: &str) -> Option<String> {
     let (registry, rest) = match text.split_once('/') {
         Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => (format!("{host}/"), rest),
@@ -19,7 +20,7 @@ pub(super) fn image(text: &str) -> Option<String> {
     is_valid.then(|| format!("{registry}{library}{rest}{tag}"))
 }
 
-/// A full reference up to its tag, and the tag, which may be empty.
+/// Splits a full image reference into the name and the tag, which may be empty.
 pub(super) fn split_tag(image: &str) -> (&str, &str) {
     let named = image.split_once('@').map_or(image, |it| it.0);
     named.rsplit_once(':').filter(|it| !it.1.contains('/')).unwrap_or((named, ""))
@@ -29,7 +30,7 @@ fn is_numeric(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
-/// Of `1m30s`.
+/// Parses a duration such as `1m30s`.
 pub(super) fn duration_ms(mut text: &str) -> Option<u32> {
     const UNITS: [(&str, f64); 7] =
         [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 3.6e6), ("d", 8.64e7)];
@@ -43,7 +44,7 @@ pub(super) fn duration_ms(mut text: &str) -> Option<u32> {
     Some(total.round() as u32)
 }
 
-/// Of `1.5g`, `512MB` or a number of bytes. All units are binary.
+/// Parses `1.5g`, `512MB` or a number of bytes. All units are binary.
 pub(super) fn size_mib(text: &str) -> Option<u64> {
     let text = text.to_lowercase();
     let (number, unit) = text.split_at(text.find(|c| !is_numeric(c)).unwrap_or(text.len()));
@@ -52,7 +53,8 @@ pub(super) fn size_mib(text: &str) -> Option<u64> {
     Some((number.parse::<f64>().ok()? * 1024_f64.powi(power as i32 - 2)).ceil() as u64)
 }
 
-/// The arguments of a command, and the shell operator at which Compose stops reading. None: a quotation does not end.
+/// The arguments of a command, and the shell operator at which Compose stops reading. `None` if a quotation
+/// is unterminated.
 pub(super) fn arguments(text: &str) -> Option<(Vec<String>, Option<char>)> {
     let (mut all, mut word, mut quote) = (Vec::new(), None::<String>, None::<char>);
     let (mut characters, mut operator) = (text.chars(), None);
@@ -71,7 +73,7 @@ pub(super) fn arguments(text: &str) -> Option<(Vec<String>, Option<char>)> {
             (' ' | '\t' | '\r' | '\n', None) => all.extend(word.take()),
             ('#', None) if word.is_none() => _ = characters.find(|it| *it == '\n'),
             (';' | '&' | '|' | '<' | '>', None) => {
-                // The descriptor of a redirection.
+                // Drop the file descriptor of a redirection, such as the 2 in `2>`.
                 word.take_if(|it| c == '>' && it.parse::<u8>().is_ok());
                 operator = Some(c);
                 break;

@@ -14,7 +14,7 @@ use super::{
 };
 
 const CONDITIONS: [&str; 3] = ["service_started", "service_healthy", "service_completed_successfully"];
-/// The root of every sandbox has these.
+/// Capabilities that the root user of every sandbox has.
 const CAPABILITIES: [&str; 9] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "NET_BIND_SERVICE"];
 const DURATION: &str = "a duration such as 1m30s";
@@ -138,7 +138,8 @@ fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {
     report.parsed(image, "NAME:TAG or REGISTRY/NAME:TAG, and set the variables in it", scalars::image)
 }
 
-/// The variable whose entries the server adds to the service's `/etc/hosts`.
+/// Converts `extra_hosts` into an environment variable, whose entries the server adds to the service's
+/// `/etc/hosts`.
 fn extra_hosts(node: Option<Node>, report: &mut Report) -> Option<(String, String)> {
     const FORM: &str =
         "NAME=ADDRESS with a fixed IP address; no service reaches its server, as host-gateway asks";

@@ -12,11 +12,11 @@ use crate::{Result, config::line_at};
 
 pub(super) type Variables = BTreeMap<String, String>;
 
-/// Of defaults within defaults.
+/// Maximum nesting of defaults within defaults.
 const DEPTH_MAX: usize = 16;
 const SET_IT: &str = "Set it in .env, or with --var NAME=VALUE";
 
-/// The variables that rank below the project's.
+/// Where a substitution happens, and the variables to fall back on if the project does not define one.
 struct Scope<'a> {
     place: &'a Place,
     lower: &'a [&'a Variables],
@@ -40,7 +40,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Keys are not interpolated.
+    /// Substitutes variables in all values below `node`. Keys are left as they are.
     pub(super) fn interpolate(&mut self, node: &mut Node) {
         match &mut node.value {
             Value::Null => {}
@@ -68,7 +68,8 @@ impl Reader<'_> {
             } else if length > 0 {
                 match self.lookup(&after[..length], scope) {
                     Some(value) => result += &value,
-                    // The name may be the end of a password.
+                    // Do not quote the name in the warning, because it may be the rest of a password that
+                    // contains `$`.
                     None => self.report.warn(
                         scope.place,
                         "the $NAME in this value is not set, and is left out",
@@ -84,7 +85,7 @@ impl Reader<'_> {
         result + rest
     }
 
-    /// The value of `${inside}`. None: it is malformed.
+    /// The value of `${inside}`, or `None` if it is malformed.
     fn braced(&mut self, inside: &str, scope: &Scope<'_>, depth: usize) -> Option<String> {
         let (name, rest) = Some(inside.split_at(name_length(inside))).filter(|it| !it.0.is_empty())?;
         let value = self.lookup(name, scope).filter(|it| !(it.is_empty() && rest.starts_with(':')));
@@ -127,7 +128,7 @@ impl Reader<'_> {
         Some(value.clone())
     }
 
-    /// The value of a variable that is listed without one.
+    /// Looks up the value of a variable that the file lists without a value.
     pub(super) fn inherited(&mut self, name: &str, place: &Place) -> Option<String> {
         self.lookup(name, &Scope { place, lower: &[] })
     }
@@ -176,7 +177,7 @@ fn name_length(text: &str) -> usize {
     text.bytes().take_while(|it| it.is_ascii_alphanumeric() || *it == b'_').count()
 }
 
-/// The brace that matches one before the text, or else the last one.
+/// Finds the brace that closes one opened just before `text`, or else the last closing brace.
 fn closing_brace(text: &str) -> Option<usize> {
     let mut open = 1;
     let matching = text.bytes().position(|byte| {
@@ -186,7 +187,8 @@ fn closing_brace(text: &str) -> Option<usize> {
     matching.or_else(|| text.rfind('}'))
 }
 
-/// The value at the start of a text, with each literal `$` doubled, and the text after it. None: its quotation does not end.
+/// The value at the start of a text, with each literal `$` doubled, and the text after it. `None` if its
+/// quotation is unterminated.
 fn template(text: &str) -> Option<(String, &str)> {
     let text = text.trim_start_matches([' ', '\t']);
     let mut characters = text.chars();

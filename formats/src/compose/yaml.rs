@@ -14,7 +14,7 @@ use crate::{Error, Result, config};
 
 pub(super) type Map = BTreeMap<String, Node>;
 
-/// A mapping's value has the place of its key.
+/// A YAML value with its location. A mapping's value has the location of its key.
 pub(super) struct Node {
     pub place: Place,
     pub value: Value,
@@ -45,7 +45,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Node> {
     })
 }
 
-/// After a redefined anchor, the parser can resolve an alias to an unrelated node.
+/// Refuses an alias to a redefined anchor, because the parser can resolve it to an unrelated node.
 fn check_anchors(file: &str, text: &str) -> Result<()> {
     let (mut defined, mut redefined) = (BTreeSet::new(), BTreeMap::new());
     for (number, line) in (1..).zip(text.lines()) {
@@ -60,7 +60,8 @@ fn check_anchors(file: &str, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// The parser reports no positions, but lends keys and simple scalars from the text. Their addresses give their lines.
+/// Deserializer seed that finds line numbers. The parser reports no positions, but borrows keys and simple
+/// scalars from the text, and their addresses give their lines.
 #[derive(Clone)]
 struct Seed<'a> {
     text: &'a str,
@@ -166,7 +167,7 @@ impl Node {
         if let Value::Map(map) = &self.value { map.get(key)?.text() } else { None }
     }
 
-    /// A single value counts as a list of one.
+    /// Returns the items of a list. A single value counts as a list of one.
     pub fn into_items(self) -> Vec<Self> {
         match self.value {
             Value::Null => Vec::new(),
@@ -175,7 +176,7 @@ impl Node {
         }
     }
 
-    /// Whether it asks for nothing, as `privileged: false` and `devices: []` do.
+    /// Whether the value requests nothing, like `privileged: false` and `devices: []`.
     pub fn is_off(&self) -> bool {
         match &self.value {
             Value::Null => true,
@@ -185,7 +186,7 @@ impl Node {
         }
     }
 
-    /// Gives one form to those keys of a file's services that have two, so that files can be merged.
+    /// Normalises the service keys that have both a short and a long form, so that files can be merged.
     pub fn expand_short_forms(&mut self) {
         let Value::Map(top) = &mut self.value else { return };
         let Some(Value::Map(services)) = top.get_mut("services").map(|it| &mut it.value) else { return };
@@ -218,7 +219,7 @@ impl Node {
         addresses.into_items().iter().map(item).collect()
     }
 
-    /// The entry of a mapping that an item of a list stands for.
+    /// Converts a list item to the equivalent entry of a mapping.
     fn entry(&self) -> (String, Self) {
         let text = self.text().unwrap_or_default();
         let node = |value| Self::new(self.place.clone(), value);
@@ -231,13 +232,13 @@ impl Node {
         }
     }
 
-    /// Mappings are merged, lists appended, and commands and scalars replaced.
+    /// Merges `upper` into this node. Mappings are merged, lists appended, and commands and scalars replaced.
     pub fn merge(&mut self, upper: Self) {
         self.merge_at(0, upper);
     }
 
     fn merge_at(&mut self, depth: usize, upper: Self) {
-        // A service's keys are at depth 3. A service may itself be called `test`.
+        // Check the depth, because a service may itself be called `test`. A service's keys are at depth 3.
         let is_command = depth >= 3 && matches!(&*upper.place.key, "command" | "entrypoint" | "test");
         let is_environment = depth == 3 && &*upper.place.key == "environment";
         if upper.tag.is_some() || is_command {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{FILE_BYTES_MAX, Parsed, at_line, line_at, plain_lines};
 use crate::Result;
 
-/// The variables are in `settings.env`. `file` is the name that messages use.
+/// Parses a dotenv file into `settings.env`. `file` is the name that messages use.
 pub fn parse_dotenv(file: &str, text: &str) -> Result<Parsed> {
     let text = plain_lines(text);
     let (mut parsed, mut rest, mut line, mut bytes) = (Parsed::default(), text.as_str(), 1, 0);
@@ -57,7 +57,8 @@ fn split_value(text: &str) -> std::result::Result<(&str, Option<char>, &str), &'
     }
 }
 
-/// The value, and a warning if other readers would give another.
+/// Expands the variables in a value. Also returns a warning if other dotenv parsers would give a different
+/// result.
 fn expand(
     mut rest: &str,
     quote: Option<char>,
@@ -105,8 +106,8 @@ fn reference<'a>(text: &'a str, known: &'a BTreeMap<String, String>) -> Option<(
     Some((value, inside.len() + 3))
 }
 
-/// The value of a variable that is given as a file. One line loses its line break; several lines stay as they are, because a
-/// key or a certificate is invalid without its last one.
+/// Returns a variable's value from a file's text. A single line loses its line break. Several lines stay as
+/// they are, because a key or a certificate is invalid without the final line break.
 pub fn value_of_file(text: &str) -> &str {
     let line = text.trim_end_matches(['\r', '\n']);
     if line.contains('\n') { text } else { line }

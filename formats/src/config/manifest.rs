@@ -34,7 +34,7 @@ const KEYS: [&str; 20] = [
     "readiness-health-check-http-endpoint",
     "processes",
 ];
-/// Parts of buildpacks' names and URLs.
+/// Maps substrings of buildpack names and URLs to runtimes.
 const BUILDPACKS: [(&str, Runtime); 9] = [
     ("php", Runtime::Php),
     ("python", Runtime::Python),
@@ -62,12 +62,12 @@ pub struct ManifestQuery {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifest {
     pub settings: Settings,
-    /// Where the package is, relative to the manifest. Not yet checked.
+    /// The package's path, relative to the manifest. Not yet checked.
     pub path: Option<String>,
     pub warnings: Vec<String>,
 }
 
-/// `file` is the name that messages use.
+/// Parses a manifest. `file` is the name that messages use.
 pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<Manifest> {
     let text = plain_lines(text);
     let invalid = |fault: String| Error::settings(format!("{file}: {fault}"));
@@ -100,7 +100,7 @@ pub fn parse_manifest(file: &str, text: &str, query: &ManifestQuery) -> Result<M
     Ok(reader.manifest)
 }
 
-/// A file of `name: value` lines, for `((name))`.
+/// Parses a file of `name: value` lines, for `((name))`.
 pub(crate) fn parse_vars(file: &str, text: &str) -> Result<BTreeMap<String, String>> {
     let reader = Reader { file, text, vars: &BTreeMap::new(), manifest: Manifest::default() };
     let pairs = document(text).and_then(|mapping| reader.pairs(&Value::Mapping(mapping)));
@@ -123,7 +123,7 @@ fn document(text: &str) -> Checked<Mapping> {
     }
 }
 
-/// Applies `<<`. The library's function misses anchors that merge others.
+/// Applies YAML merge keys (`<<`). The library's own function misses anchors that themselves merge others.
 fn merge(value: &mut Value) -> Checked<()> {
     match value {
         Value::Sequence(items) => items.iter_mut().try_for_each(merge),
@@ -144,7 +144,7 @@ fn add_missing(mapping: &mut Mapping, defaults: Mapping) {
     }
 }
 
-/// A single item stands for a list of one.
+/// Returns the items of a list. A single item stands for a list of one.
 fn items(value: &Value) -> &[Value] {
     value.as_sequence().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
@@ -157,7 +157,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The lines that state a key, with the text after the colon. The library keeps no positions.
+    /// Finds the lines that set a key, each with the text after the colon. This is needed because the YAML
+    /// library keeps no positions.
     fn lines_of(&self, key: &str) -> impl Iterator<Item = (usize, &str)> {
         (1..).zip(self.text.lines()).filter_map(move |(number, line)| {
             let rest =
@@ -200,7 +201,7 @@ impl Reader<'_> {
             match self.vars.get(&found[1]) {
                 Some(value) => format!("{dollar}{value}"),
                 None => {
-                    // $((n)) is a shell's arithmetic.
+                    // Do not report `$((n))` as a missing variable: it is shell arithmetic.
                     missing = missing.take().or(dollar.is_empty().then(|| found[1].to_owned()));
                     found[0].to_owned()
                 }
@@ -269,7 +270,7 @@ impl Reader<'_> {
         }
         for (key, value) in &application {
             let key = self.scalar(key).unwrap_or_default();
-            // null asks for the default.
+            // `null` requests the default.
             if !(value.is_null() && KEYS.contains(&&*key)) {
                 self.key(&key, value).map_err(|fault| Error::settings(self.message(&key, &fault)))?;
             }
@@ -354,11 +355,11 @@ impl Reader<'_> {
         Ok(names)
     }
 
-    /// The last buildpack starts the application.
+    /// Reads the list of buildpacks. The last one starts the application.
     fn buildpacks(&mut self, key: &str, value: &Value) -> Checked<()> {
         let names = items(value).iter().map(|item| self.scalar(item)).collect::<Checked<Vec<_>>>()?;
         for (index, name) in names.iter().enumerate() {
-            // Only a URL's last part, since it may start with credentials.
+            // Use only a URL's last part, since the URL may start with credentials.
             let name = name.split('#').next().unwrap_or_default().trim_end_matches('/');
             let name = crate::path::file_name(name).to_lowercase();
             match BUILDPACKS.iter().find(|(part, _)| name.contains(part)) {
@@ -385,7 +386,8 @@ impl Reader<'_> {
                 let path = endpoint.unwrap_or_default();
                 values::parse_health(&format!("/{}", path.trim().trim_start_matches('/'))).map(Some)
             }
-            // The default of a readiness check, which must not replace the other check.
+            // Ignore `process`, the default type of a readiness check, so that it does not replace the
+            // ordinary health check.
             (Some("process"), _) if family.starts_with("readiness") => Ok(None),
             (Some(kind @ ("port" | "process" | "none")), endpoint) => {
                 if endpoint.is_some() {

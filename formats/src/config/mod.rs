@@ -21,10 +21,10 @@ pub(crate) use values::{directory as shared_directory, prefix};
 
 use crate::{Error, Result};
 
-/// Of a configuration file.
+/// Maximum size of a configuration file.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What one file states.
+/// The settings that one file states.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parsed {
     pub settings: Settings,
@@ -39,7 +39,8 @@ pub(crate) fn read_text(path: &Path) -> Result<String> {
     decode(&path.display().to_string(), &bytes)
 }
 
-/// UTF-8, or UTF-16 with a byte order mark as PowerShell writes it. Lines end with `\n` in the result.
+/// Decodes UTF-8, or UTF-16 with a byte order mark as PowerShell writes it. Lines end with `\n` in the
+/// result.
 pub(crate) fn decode(file: &str, bytes: &[u8]) -> Result<String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(Error::settings(format!("{file} exceeds the limit of 1 MiB for a configuration file")));
@@ -83,7 +84,7 @@ pub(crate) fn at_line(file: &str, line: usize, message: &str) -> Error {
     Error::settings(format!("{file}, line {line}: {message}"))
 }
 
-/// The known word that an unknown one probably stands for.
+/// Returns the known word that an unknown one is probably a misspelling of.
 fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     let word = word.to_lowercase();
     let scored = known.iter().map(|candidate| (strsim::jaro_winkler(&word, candidate), *candidate));

@@ -8,7 +8,8 @@ use super::{Parsed, at_line, plain_lines, values};
 use crate::{Result, Settings};
 
 const FILE: &str = "Procfile";
-/// Parts of the names of workers. Other types, such as `console` or `seed`, may be commands that must not run unasked.
+/// Substrings that identify a process type as a worker. Other types, such as `console` or `seed`, may be
+/// commands that must not run automatically.
 const WORKERS: [&str; 10] =
     ["worker", "clock", "scheduler", "queue", "consumer", "jobs", "cron", "beat", "celery", "sidekiq"];
 
@@ -45,7 +46,8 @@ pub fn parse_procfile(text: &str) -> Result<Parsed> {
     Ok(parsed)
 }
 
-/// Heroku's scripts that start a web server for PHP do not exist here. Their last argument is the document root.
+/// Reads the web command. Heroku's scripts that start a web server for PHP do not exist here, and their last
+/// argument is the document root.
 fn web(command: &str, settings: &mut Settings) -> values::Checked<()> {
     let mut words = command.split_whitespace();
     if !words.next().is_some_and(|program| program.contains("heroku-php-")) {

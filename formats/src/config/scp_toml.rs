@@ -41,7 +41,8 @@ const KEYS: [&str; 25] = [
     "health_timeout",
     "routes",
 ];
-/// Words of flags and of other platforms, which are too different from ours for a spelling suggestion.
+/// Maps the names that flags and other platforms use to our keys, where they are too different for a spelling
+/// suggestion.
 const SYNONYMS: [(&str, &str); 9] = [
     ("db", "databases"),
     ("services", "databases"),
@@ -54,10 +55,10 @@ const SYNONYMS: [(&str, &str); 9] = [
     ("buildpack", "runtime"),
 ];
 
-/// `file` is the name that messages use. The sources of overlays stay relative.
+/// Parses an `scp.toml`. `file` is the name that messages use. The sources of overlays stay relative.
 pub fn parse_toml(file: &str, text: &str) -> Result<Parsed> {
     let text = plain_lines(text);
-    // The library's own rendering quotes the line, which may hold a secret.
+    // Format the error ourselves, because the library's message quotes the line, which may hold a secret.
     let table = DeTable::parse(&text).map_err(|error| {
         let line = line_at(&text, error.span().map_or(0, |span| span.start));
         at_line(
@@ -115,7 +116,7 @@ fn read_key(node: &Node<'_>, settings: &mut Settings) -> Result<()> {
     Ok(())
 }
 
-/// A file from elsewhere must not be able to upload the user's private files.
+/// Validates an overlay's source, so that a file from elsewhere cannot upload the user's private files.
 fn overlay_source(text: &str) -> Checked<std::path::PathBuf> {
     values::entry_path(text).map(Into::into).map_err(|_| {
         format!("{text:?} must be a relative path to a file in the directory of scp.toml, or below it")
@@ -179,13 +180,13 @@ fn cron_job(node: &Node<'_>) -> Result<CronJob> {
     })
 }
 
-/// A value, with what a message needs to point at it.
+/// A TOML value, with its position for error messages.
 #[derive(Clone)]
 struct Node<'a> {
     file: &'a str,
     text: &'a str,
     key: &'a str,
-    /// The keys from the root, with dots.
+    /// The dotted path of keys from the root.
     label: String,
     start: usize,
     value: &'a Spanned<DeValue<'a>>,
@@ -204,7 +205,7 @@ impl<'a> Node<'a> {
         matches!(self.value.get_ref(), DeValue::Table(_))
     }
 
-    /// Numbers are taken as they are written, so that `1.10` stays `1.10`.
+    /// Parses a scalar. Numbers are taken as they are written, so that `1.10` stays `1.10`.
     fn parse<T>(&self, parse: impl Fn(&str) -> Checked<T>) -> Result<T> {
         let span: Range<usize> = self.value.span();
         self.checked(match self.value.get_ref() {
@@ -223,7 +224,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// A single item stands for a list of one.
+    /// Reads a list. A single item stands for a list of one.
     fn list<T>(&self, read: impl Fn(&Self) -> Result<T>) -> Result<Vec<T>> {
         match self.value.get_ref() {
             DeValue::Array(items) => items
@@ -269,7 +270,7 @@ impl<'a> Node<'a> {
             .ok_or_else(|| self.error(&format!("the key {key} is missing")))
     }
 
-    /// Names with dots, such as `date.timezone` and `config.php`, need no quotation marks.
+    /// Reads a map. Names with dots, such as `date.timezone` and `config.php`, need no quotation marks.
     fn map<T>(
         &self,
         name: fn(&str) -> Checked<String>,

@@ -12,8 +12,8 @@ use scp_model::{
 use super::values;
 use crate::{Error, Overlay, Result, compose::StockDatabase};
 
-/// `None` and a missing key of a map mean "not stated". An empty command or list means "none", and so overrides a
-/// lower source.
+/// The settings of a push. `None` and a missing key of a map mean "not stated". An empty command or list
+/// means "none", and so overrides a lower source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Settings {
     pub name: Option<Name>,
@@ -29,16 +29,16 @@ pub struct Settings {
     pub env: BTreeMap<String, String>,
     pub databases: Option<Vec<Database>>,
     pub shared: Option<Vec<SharedDirectory>>,
-    /// Of the application's own share.
+    /// Size of the application's own share.
     pub share_size_mib: Option<u64>,
     pub writable: Option<Vec<String>>,
-    /// From URL path to directory.
+    /// Maps URL paths to directories.
     pub static_dirs: BTreeMap<String, String>,
     pub prefix: Option<String>,
     pub document_root: Option<String>,
     /// Files, directories and patterns such as `*.log` that are served although they look private.
     pub allow_private: Option<Vec<String>>,
-    /// From the path in the package to the local file.
+    /// Maps paths in the package to local files.
     pub overlays: BTreeMap<String, PathBuf>,
     pub php: BTreeMap<String, String>,
     pub inner_tls: Option<bool>,
@@ -49,7 +49,7 @@ pub struct Settings {
     pub routes: Option<Vec<String>>,
     /// The commands of a Procfile's workers, by their names.
     pub workers: BTreeMap<String, String>,
-    /// Only flags state these.
+    /// Compose options, which only flags can state.
     pub compose: ComposeOptions,
 }
 
@@ -71,12 +71,12 @@ pub struct Instances {
 pub struct Database {
     /// Without an engine, the database must exist.
     pub name: Option<Name>,
-    /// The database is created if it does not exist.
+    /// The engine. If it is set, the database is created if it does not exist.
     pub engine: Option<Engine>,
-    /// Of `DATABASE_URL`.
+    /// URL scheme of `DATABASE_URL`.
     pub scheme: Option<String>,
     pub any_login: Option<bool>,
-    /// If it replaces a service of a Compose file.
+    /// Set if the database replaces a service of a Compose file.
     pub stock: StockDatabase,
 }
 
@@ -84,7 +84,7 @@ pub struct Database {
 pub struct SharedDirectory {
     /// Relative to the package, or absolute.
     pub path: String,
-    /// None: the application's own share.
+    /// `None` for the application's own share.
     pub share: Option<Name>,
 }
 
@@ -97,7 +97,8 @@ pub struct CronJob {
 }
 
 impl Settings {
-    /// These settings, completed from a lower source. Maps are merged by key; a list replaces the lower one.
+    /// Fills in what these settings do not state from a source of lower priority. Maps are merged by key; a
+    /// list replaces the lower one.
     #[must_use]
     pub fn over(self, lower: Self) -> Self {
         fn merged<V>(upper: BTreeMap<String, V>, lower: BTreeMap<String, V>) -> BTreeMap<String, V> {
@@ -226,7 +227,7 @@ impl FromStr for RuntimeChoice {
             )
         };
         match (runtime.ok_or_else(unknown)?, version) {
-            // These name no series.
+            // These spellings name no version series.
             (runtime, "")
             | (runtime @ Runtime::Php, "8")
             | (runtime @ (Runtime::Python | Runtime::Ruby), "3") => Ok(runtime.into()),

@@ -22,11 +22,12 @@ pub(super) fn name(text: &str) -> Checked<Name> {
     Name::new(text.trim()).map_err(|error| format!("{text:?} is not a valid name: {error}"))
 }
 
-/// Units are binary whatever they are called, as in `scpctl`'s flags. No unit: MiB.
+/// Parses a size. Units are binary whatever they are called, as in `scpctl`'s flags. The default unit is MiB.
 pub(super) fn size_mib(text: &str) -> Checked<u64> {
     let typed: String = text.chars().filter(|c| !c.is_whitespace()).collect();
     let number = typed.trim_end_matches(char::is_alphabetic);
-    // 1.024 is a thousand times more in one country than in the next.
+    // Refuse a number like 1.024, because the separator marks thousands in some countries and decimals in
+    // others.
     let is_ambiguous =
         number.split_once([',', '.']).is_some_and(|(whole, part)| part.len() == 3 && whole != "0");
     let config = parse_size::Config::new().with_binary().with_default_factor(1 << 20);
@@ -67,7 +68,7 @@ pub(super) fn instances(instances: Instances) -> Checked<Instances> {
     if min <= max { Ok(instances) } else { Err(format!("the minimum {min} is above the maximum {max}")) }
 }
 
-/// Paths and PHP settings are written into the web server's configuration.
+/// Rejects unprintable text, because paths and PHP settings are written into the web server's configuration.
 fn printable(text: &str) -> Checked<&str> {
     match text.contains(|c: char| c.is_control() || c == '"') {
         true => Err(format!("{text:?} contains a quotation mark or a control character")),
@@ -99,12 +100,14 @@ pub(crate) fn directory(text: &str) -> Checked<String> {
     }
 }
 
-/// Empty: the URL path is not served from a directory, whatever was detected.
+/// Validates a static directory. Empty means that the URL path is not served from a directory, whatever was
+/// detected.
 pub(super) fn static_directory(text: &str) -> Checked<String> {
     if text.is_empty() { Ok(String::new()) } else { directory(text) }
 }
 
-/// A file, a directory, `.` for the whole package, or `*` and the end of a name.
+/// Validates an entry of `allow_private`: a file, a directory, `.` for the whole package, or `*` followed by
+/// a suffix.
 pub(super) fn allowed(text: &str) -> Checked<String> {
     let typed = printable(text)?;
     match typed.strip_prefix('*') {
@@ -133,7 +136,7 @@ pub(super) fn writable(text: &str) -> Checked<String> {
     })
 }
 
-/// With a leading slash and no trailing one; empty for `/`.
+/// Normalises a prefix to have a leading slash and no trailing one; empty for `/`.
 pub(crate) fn prefix(text: &str) -> Checked<String> {
     let invalid = || format!("{text:?} is not a URL path: write for example \"/market\"");
     let is_odd = |c: char| c.is_whitespace() || c.is_control() || "\"'?#\\:$<>{}".contains(c);

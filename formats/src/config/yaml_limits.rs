@@ -6,11 +6,11 @@ use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// The scanner's time grows with the square of the nesting.
+/// Maximum number of brackets. The scanner's time grows with the square of the nesting.
 const BRACKETS_MAX: usize = 5_000;
-/// With every alias replaced by its anchor's content.
+/// Maximum size with every alias replaced by its anchor's content.
 const EXPANDED_BYTES_MAX: usize = 4 << 20;
-/// What a value takes in memory beside its text.
+/// Memory overhead of a value in addition to its text.
 const VALUE_BYTES: usize = 64;
 
 pub(crate) fn check(text: &str) -> Result<(), String> {
@@ -18,7 +18,7 @@ pub(crate) fn check(text: &str) -> Result<(), String> {
         return Err(format!("has more than {BRACKETS_MAX} opening brackets"));
     }
     let bytes = Cell::new(0);
-    // The caller's own reading reports errors of syntax.
+    // Ignore syntax errors here: the caller's own parse reports them.
     let _ = Counter(&bytes).deserialize(serde_yaml_ng::Deserializer::from_str(text));
     match bytes.get() > EXPANDED_BYTES_MAX {
         true => Err(format!("has more than {} MiB when its aliases are expanded", EXPANDED_BYTES_MAX >> 20)),

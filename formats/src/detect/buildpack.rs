@@ -12,7 +12,7 @@ use crate::{Error, Result, Settings, advisor::PHP_EXTENSIONS, path};
 const STATICFILE: &str = "Staticfile";
 const LOGIN_FILE: &str = "Staticfile.auth";
 const PHP_OPTIONS: &str = ".bp-config/options.json";
-/// What PHP's buildpack runs without a web server, in order of preference.
+/// Scripts that PHP's buildpack runs without a web server, in order of preference.
 const PHP_WORKERS: [&str; 4] = ["app.php", "main.php", "run.php", "start.php"];
 const RULES: &str = "Write its rules, above all those that restrict access, into .htaccess";
 const AT_START: &str = "Run it in --command, or set its variables with --env";
@@ -20,7 +20,7 @@ const IN_BUILD: &str = "Set build in scp.toml to run it";
 const PACKAGES: &str = "List the Debian packages that it needs under packages in scp.toml";
 const PHP_INI: &str = "Put its settings under [php] in scp.toml";
 const OTHER: &str = "Put what the application needs of it into scp.toml";
-/// Files and directories in the package's root, and what replaces them.
+/// Buildpack files and directories in the package's root that are ignored here, each with its replacement.
 const IGNORED: [(&str, &str); 22] = [
     ("nginx.conf", RULES),
     ("nginx/conf", RULES),
@@ -82,7 +82,7 @@ pub(super) fn php_document_root(index: &Index<'_>) -> Option<String> {
     path::normalise(options["WEBDIR"].as_str()?).ok().filter(|root| index.directories.contains(root))
 }
 
-/// `server` is the runtime, if Apache serves it.
+/// Reads a `Staticfile`. `server` is the runtime, if Apache serves it.
 fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection) {
     for (line, text) in (1..).zip(index.text(STATICFILE).lines()) {
         // An indented line belongs to the key above it.
@@ -93,7 +93,7 @@ fn staticfile(index: &Index<'_>, server: Option<Runtime>, found: &mut Detection)
         let is_root = || path::normalise(value).ok() == found.settings.document_root;
         let remedy = match key.trim() {
             _ if matches!(value, "false" | "disabled" | "off") => continue,
-            // The router redirects to HTTPS, and speaks HTTP/2.
+            // These need no setting: the router already redirects to HTTPS, and speaks HTTP/2.
             "force_https" | "enable_http2" => continue,
             "root" if is_root() => continue,
             "root" => "Set document_root in scp.toml",

@@ -11,7 +11,8 @@ pub(crate) type Version = [u32; 3];
 static TERM: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(\^|~=|~|>=|<=|!=|==|>|<|\s-\s)?\s*v?([0-9]+(?:\.[0-9]+){0,2})[\w.*@]*"));
 
-/// A constraint without a number admits every version. `~1.2` has Composer's meaning, which is wider than npm's.
+/// Whether a constraint admits a version. One without a number admits every version. `~1.2` has Composer's
+/// meaning, which is wider than npm's.
 pub(crate) fn admits(constraint: &str, version: Version) -> bool {
     constraint.split('|').filter(|range| !range.trim().is_empty() || !constraint.contains('|')).any(|range| {
         TERM.captures_iter(range).all(|term| {

@@ -9,10 +9,10 @@ use super::{
     source::{Source, Syntax, before},
 };
 
-/// The number of tests examined in one file. Each costs a pass over the rest of the file.
+/// Maximum feature tests examined in one file. Each costs a pass over the rest of the file.
 const TESTS_MAX: usize = 200;
 const FUNCTIONS_MAX: usize = 500;
-/// How the names of PHP's own functions and classes start, as far as code brings replacements for them.
+/// Prefixes of the PHP built-in functions and classes for which applications ship their own fallbacks.
 const BUILT_IN: &str = "array_ ctype_ curl_ file_ finfo gz hash http_build iconv image json_ mb_ mime_ mysql password_ \
     random_ str sys_ utf8_";
 
@@ -53,7 +53,7 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
         (!own.is_some_and(defines)).then_some(range)
     };
     let mut ranges: Vec<Range<usize>> = tests.take(TESTS_MAX).filter_map(guarded).collect();
-    // Also the functions that only such code names.
+    // Also treat a function as fallback code if only fallback code refers to it.
     for function in
         FUNCTION.captures_iter(&source.code).take(if ranges.is_empty() { 0 } else { FUNCTIONS_MAX })
     {
@@ -67,7 +67,8 @@ fn php(source: &Source<'_>) -> Vec<Range<usize>> {
     ranges
 }
 
-/// The code that depends on the test at an offset: all branches of its `if`, or of its `?:`.
+/// Returns the code that depends on the feature test at offset `test`: all branches of its `if`, or of its
+/// `?:`.
 fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
     let code = &source.code;
     let start = code[..test].rfind([';', '{', '}']).map_or(0, |at| at + 1);
@@ -77,7 +78,7 @@ fn guarded_by(source: &Source<'_>, test: usize) -> Option<Range<usize>> {
     };
     let after_condition = |opened: usize| (source.rest_of_block(opened).end + 1).min(code.len());
     let mut end = end_of_statement(source, after_condition(start + head.end()));
-    // The rest of a function is the alternative to a branch that uses the feature and returns.
+    // If the branch that uses the feature returns, the rest of the function is its fallback.
     let is_positive = !before(code, test, 4).contains('!');
     let returns = is_positive && code.get(test..end)?.contains("return");
     loop {
@@ -103,7 +104,7 @@ fn end_of_statement(source: &Source<'_>, start: usize) -> usize {
     (end + 1).min(code.len())
 }
 
-/// The handlers of a failed import.
+/// Finds the `except` blocks that handle a failed import.
 fn python(source: &Source<'_>) -> Vec<Range<usize>> {
     let block = |handler: regex::Captures<'_>| {
         let (start, indent) = (handler.get_match().start(), handler[1].len());

@@ -33,13 +33,14 @@ pub(super) fn inspect(index: &Index<'_>, root: &str, found: &mut Detection) {
                 "this rule tests for HTTPS without X-Forwarded-Proto, so the instance uses TLS itself";
             found.note_at(Topic::InnerTls, file, *number, reason);
         }
-        // Apache uses the last one.
+        // Apache uses the last `RewriteBase`.
         let base =
             lines.iter().rev().find_map(|(number, line)| Some((*number, BASE.captures(line)?.get(1)?)));
         if let Some((number, base)) = base.filter(|_| path::parent(file) == root)
             && let Ok(prefix) = config::prefix(base.as_str())
             && !prefix.is_empty()
-            // A base that names one of its own directories forwards to it.
+            // A `RewriteBase` that names one of the package's own directories only forwards to it, and is not
+            // a URL prefix.
             && !index.directories.contains(&path::join(root, &prefix[1..]))
         {
             found.note_at(

@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::{Detection, Topic, index::Index};
 use crate::{SharedDirectory, path};
 
-/// An index can name another index.
+/// Maximum nesting depth of indexes, since an index can name another index.
 const INDEX_DEPTH_MAX: usize = 4;
-/// Volumes there hold sockets and temporary files.
+/// Directories whose volumes hold only sockets and temporary files.
 const TEMPORARY: [&str; 4] = ["tmp", "run", "var/tmp", "var/run"];
 
 /// Whether the package only names an image in a registry.

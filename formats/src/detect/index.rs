@@ -7,7 +7,7 @@ use regex::Regex;
 use super::Files;
 use crate::path;
 
-/// Directories of other people's code, and of code that does not run in production.
+/// Directories that hold third-party code, or code that does not run in production.
 const FOREIGN: [&str; 20] = [
     "vendor",
     "node_modules",
@@ -61,7 +61,7 @@ impl<'a> Index<'a> {
         files.iter().copied().find(|file| self.has(file))
     }
 
-    /// Empty if the file is missing.
+    /// Returns a file's bytes, or nothing if it is missing.
     pub fn bytes(&self, file: &str) -> Vec<u8> {
         self.source.read(file).unwrap_or_default()
     }
@@ -73,11 +73,11 @@ impl<'a> Index<'a> {
         head
     }
 
-    /// Empty if the file is missing.
+    /// Returns a file's text, or an empty string if it is missing.
     pub fn text(&self, file: &str) -> String {
         let bytes = self.bytes(file);
         let text: String = match bytes.strip_prefix(b"\xff\xfe") {
-            // PowerShell's `pip freeze > requirements.txt`.
+            // Decode UTF-16, which `pip freeze > requirements.txt` produces in PowerShell.
             Some(wide) => wide.iter().step_by(2).map(|byte| char::from(*byte)).collect(),
             None => String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned(),
         };
@@ -86,7 +86,7 @@ impl<'a> Index<'a> {
 
     /// The files below a directory other than the root.
     pub fn below(&self, directory: &str) -> impl Iterator<Item = &str> {
-        // '0' follows '/'.
+        // `0` is the character after `/`, so this range covers everything below the directory.
         self.files.range(format!("{directory}/")..format!("{directory}0")).map(String::as_str)
     }
 
@@ -111,18 +111,18 @@ pub(crate) fn is_foreign(name: &str) -> bool {
     name.split('/').any(|part| FOREIGN.contains(&part))
 }
 
-/// 0 in the root.
+/// The depth of a path; 0 in the root.
 pub(crate) fn depth(name: &str) -> usize {
     name.matches('/').count()
 }
 
 pub(crate) fn pattern(text: &str) -> Regex {
-    // Unicode's word boundaries are many times slower.
+    // Use ASCII word boundaries, because Unicode's are many times slower.
     Regex::new(&text.replace(r"\b", r"(?-u:\b)").replace(r"\w", "[0-9A-Za-z_]"))
         .expect("the pattern is valid")
 }
 
-/// One word for `sh`.
+/// Quotes `word` as one argument for `sh`.
 pub(crate) fn quoted(word: &str) -> String {
     match word.chars().all(|c| c.is_ascii_alphanumeric() || "._/:-".contains(c)) {
         true => word.to_owned(),

@@ -27,9 +27,9 @@ use crate::{Error, Kind, Result, Settings};
 pub trait Files {
     /// Normalised paths. Those of directories end with `/`, and are needed only for empty ones.
     fn list(&self) -> Vec<String>;
-    /// The file's content, or at least its first MiB; none if it cannot be read.
+    /// The file's content, or at least its first MiB. `None` if it cannot be read.
     fn read(&self, path: &str) -> Option<Vec<u8>>;
-    /// The same, and at least so many bytes suffice.
+    /// Like `read`, when only the first bytes of the file are needed.
     fn head(&self, path: &str, _bytes: u64) -> Option<Vec<u8>> {
         self.read(path)
     }
@@ -37,12 +37,12 @@ pub trait Files {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Detection {
-    /// What was detected. The runtime is always set.
+    /// The detected settings. The runtime is always set.
     pub settings: Settings,
     /// Dependencies have to be installed.
     pub needs_build: bool,
     pub findings: Vec<Finding>,
-    /// Without what the owner allows, which is a setting.
+    /// Serving rules without the owner's exceptions, which are a setting.
     pub serving: Serving,
     pub(crate) php: php::version::Versions,
     pub(crate) requirement: Option<requirement::Requirement>,
@@ -51,11 +51,11 @@ pub struct Detection {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Finding {
     pub topic: Topic,
-    /// The evidence. A directory ends with `/`.
+    /// The file that is the evidence for the finding. A directory ends with `/`.
     pub file: String,
-    /// From 1.
+    /// Line number, starting at 1.
     pub line: Option<usize>,
-    /// What follows from it.
+    /// The consequence of the finding.
     pub reason: String,
 }
 
@@ -73,7 +73,7 @@ pub enum Topic {
     Prefix,
     /// Files that are not served.
     Private,
-    /// Sets nothing: the user should act.
+    /// A warning, which changes no setting: the user should act.
     Warning,
     /// A warning that does not concern a persistent application.
     DisposableWarning,
@@ -110,7 +110,7 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let line = self.line.map(|line| format!(":{line}")).unwrap_or_default();
-        // A package's text must not control the terminal.
+        // Replace control characters, so that text from a package cannot control the terminal.
         f.write_str(&format!("{}{line}: {}", self.file, self.reason).replace(char::is_control, "?"))
     }
 }

@@ -15,7 +15,7 @@ const FILE: &str = "package.json";
 const SERVERS: [&str; 9] =
     ["express", "koa", "fastify", "@hapi/hapi", "hono", "next", "nuxt", "@nestjs/core", "restify"];
 const BUNDLERS: [&str; 5] = ["vite", "react-scripts", "@angular/cli", "@vue/cli-service", "parcel"];
-/// A start script with one of these is a developer's watcher.
+/// A start script that uses one of these is a file watcher for development.
 const WATCHERS: [&str; 14] = [
     "vite",
     "react-scripts",
@@ -34,7 +34,7 @@ const WATCHERS: [&str; 14] = [
 ];
 const MAIN_FILES: [&str; 6] = ["server.js", "app.js", "index.js", "main.js", "server.mjs", "index.mjs"];
 
-/// Null if it is missing or invalid.
+/// Parses `package.json`. Returns null if it is missing or invalid.
 fn manifest(index: &Index<'_>) -> Value {
     serde_json::from_str(&index.text(FILE)).unwrap_or_default()
 }
@@ -65,7 +65,8 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
         _ if server.is_some() => Strength::EntryPoint,
         Some(_) if has_server => Strength::EntryPoint,
         Some(_) => Strength::Code,
-        // An invalid file must lead to its error, not to another runtime.
+        // Count an invalid `package.json` as Node.js, so that its error is reported instead of another
+        // runtime being chosen.
         None if has_server || (index.has(FILE) && manifest.is_null()) => Strength::Code,
         None if index.has(FILE) => Strength::Hint,
         None => return None,
@@ -74,7 +75,7 @@ pub(super) fn candidate(index: &Index<'_>) -> Option<Candidate> {
     Some(Candidate { runtime: Runtime::Node, strength, file })
 }
 
-/// The sources of a browser application would be served as a blank page.
+/// Rejects the sources of a browser application, which would be served as a blank page.
 pub(super) fn check_front_end(index: &Index<'_>, stated: &Settings) -> Result<()> {
     let manifest = manifest(index);
     let uses = |name: &&str| {

@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{Settings, path};
 
-/// More examples do not change the advice.
+/// Maximum number of findings about legacy code. More examples do not change the advice.
 const LEGACY_FINDINGS_MAX: usize = 3;
-/// A file in the document root that shows a product, and where that product stores uploads.
+/// Known products, each with a file in the document root that identifies it, and its upload directory.
 const PRODUCTS: [(&str, &str, &str); 7] = [
     ("spip.php", "SPIP", "IMG"),
     ("spip.php", "SPIP", "local"),
@@ -72,7 +72,8 @@ pub(super) fn inspect(
     written
 }
 
-/// Old constructs select no version, unlike Composer's file: to run without security updates is the user's decision.
+/// Warns of outdated PHP constructs. Unlike `composer.json`, they never select an old version, because
+/// running without security updates must be the user's decision.
 fn warn_of_version(found: &mut Detection) {
     let (removed_in, advice) = match found.php.need {
         Need::Php74 => (8, "If the application fails, push it with --runtime php7.4"),
@@ -90,7 +91,7 @@ fn warn_of_version(found: &mut Detection) {
 }
 
 fn composer(index: &Index<'_>, manifest: &Value, found: &mut Detection) {
-    // Without a slash it is PHP itself or an extension.
+    // A name without a slash is PHP itself or an extension.
     let has_requirements =
         manifest["require"].as_object().is_some_and(|list| list.keys().any(|name| name.contains('/')));
     let vendor = manifest["config"]["vendor-dir"].as_str().and_then(|vendor| path::normalise(vendor).ok());
@@ -146,7 +147,7 @@ fn directories_in(index: &Index<'_>, root: &str, file: &str, text: &str) -> Vec<
             bases.into_iter().filter_map(|base| path::normalise(&format!("./{base}/{}", &literal[2])).ok());
         let places: Vec<String> = places.collect();
         let existing = places.iter().find(|place| index.directories.contains(*place));
-        // A directory that the package lacks is only believed where its parent exists.
+        // Accept a directory that the package lacks only if its parent exists.
         let has_parent =
             |place: &&String| !place.contains('/') || index.directories.contains(path::parent(place));
         if let Some(directory) = existing.or(places.first().filter(has_parent)).filter(|_| !is_absolute) {

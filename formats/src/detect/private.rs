@@ -15,10 +15,10 @@ use crate::{
 
 /// The number of file names that a finding lists for each kind of private file.
 const NAMES_MAX: usize = 10;
-/// Each is a rule of the web server, and is stored with the release.
+/// Maximum number of denied files. Each becomes a rule of the web server, and is stored with the release.
 const DENIED_MAX: usize = 100;
 
-/// Names the files, and records those that only their content gives away.
+/// Reports the private files, and records those that only their content reveals.
 pub(super) fn inspect(index: &Index<'_>, program: &Program, found: &mut Detection) -> Result<()> {
     let serving: Serving = program.serving.clone().unwrap_or_default();
     let mut directories = served_directories(program);

@@ -16,11 +16,12 @@ use super::{
 use crate::{Error, Result, Settings, config::line_at, path};
 
 const DEPENDENCY_FILES: [&str; 4] = ["requirements.txt", "pyproject.toml", "setup.py", "Pipfile"];
-/// In order of preference.
+/// Module names, in order of preference.
 const USUAL_MODULES: [&str; 7] =
     ["wsgi.py", "asgi.py", "app.py", "main.py", "application.py", "server.py", "run.py"];
-/// Without threads, a slow client occupies a worker, which is killed after 30 s. With them gunicorn would keep connections open for
-/// 2 s, and could close one just as the router sends a request.
+/// Options for gunicorn. Without threads, a slow client occupies a worker, which is killed after 30 s.
+/// Keep-alive is off, because with threads gunicorn would keep connections open for 2 s, and could close one
+/// just as the router sends a request.
 pub(crate) const GUNICORN_THREADS: &str = " --threads 16 --keep-alive 0";
 const ASGI_FRAMEWORKS: [&str; 4] = ["FastAPI", "Starlette", "Quart", "Litestar"];
 
@@ -35,7 +36,7 @@ static FUNCTION: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 
-/// What a server imports.
+/// The Python application object that the web server imports.
 struct Application {
     file: String,
     line: usize,
@@ -140,7 +141,7 @@ pub(super) fn inspect(index: &Index<'_>, stated: &Settings, found: &mut Detectio
 }
 
 fn server_command(index: &Index<'_>, application: &Application) -> String {
-    // A top directory that is no Python package is where imports start.
+    // A `src` directory that is not a Python package is the root for imports.
     let top = application.file.split_once('/').map_or("", |(top, _)| top);
     let base = if top == "src" && !index.has("src/__init__.py") { top } else { "" };
     let module = application.file[base.len()..].trim_start_matches('/').trim_end_matches(".py");
@@ -158,7 +159,7 @@ fn server_command(index: &Index<'_>, application: &Application) -> String {
 
 fn gunicorn(index: &Index<'_>, base: &str, target: &str) -> String {
     let directory = if base.is_empty() { String::new() } else { format!(" --chdir {}", quoted(base)) };
-    // The command line would override the application's own choice.
+    // Add no thread options if `gunicorn.conf.py` sets its own, because the command line would override it.
     let own = index.text("gunicorn.conf.py");
     let threads = if own.contains("worker_class") || own.contains("threads") { "" } else { GUNICORN_THREADS };
     format!("gunicorn --bind 0.0.0.0:$PORT{threads}{directory} {}", quoted(target))

@@ -11,9 +11,10 @@ use super::{
     index::{Index, pattern},
 };
 
-/// A class file's major version is its release of Java plus this.
+/// A class file's major version equals its Java release plus this.
 const CLASS_VERSION_BASE: u16 = 44;
-/// One compiler has written all of an application's own classes.
+/// Maximum class files read. A sample suffices, because one compiler has written all of an application's own
+/// classes.
 const CLASSES_READ_MAX: usize = 200;
 
 static PYTHON_REQUIRES: LazyLock<Regex> = LazyLock::new(|| {
@@ -52,14 +53,15 @@ impl Requirement {
         })
     }
 
-    /// Whether it needs a later series than this one.
+    /// Whether the requirement needs a later series than `series`.
     pub fn needs_later(&self, series: &str) -> bool {
         let series = numbers(series);
         constraint::needs_later(&self.constraint, std::array::from_fn(|at| *series.get(at).unwrap_or(&99)))
     }
 }
 
-/// A file that names one version comes before one that gives a range.
+/// Finds the package's version requirement. A file that names one version takes precedence over one that
+/// gives a range.
 pub(super) fn find(index: &Index<'_>, runtime: Runtime) -> Option<Requirement> {
     let stated = |file: &str, constraint: &str| {
         let constraint: String = constraint.trim().chars().filter(|c| !c.is_control()).take(100).collect();
@@ -92,7 +94,7 @@ pub(super) fn find(index: &Index<'_>, runtime: Runtime) -> Option<Requirement> {
             .or_else(|| pinned(".nvmrc"))
             .or_else(|| json("package.json", "engines", "node")),
         Runtime::Ruby => pinned(".ruby-version").or_else(|| matched("Gemfile", &GEMFILE_RUBY)),
-        // Later versions run what was compiled for an earlier one.
+        // Only a minimum is required, because later Java versions run code compiled for earlier ones.
         Runtime::Java => java(index).and_then(|(release, file)| stated(&file, &format!(">={release}"))),
         Runtime::Static | Runtime::Oci => None,
     }
@@ -100,7 +102,7 @@ pub(super) fn find(index: &Index<'_>, runtime: Runtime) -> Option<Requirement> {
 
 /// The highest release of Java that the classes or `system.properties` name, with its file.
 fn java(index: &Index<'_>) -> Option<(u32, String)> {
-    // A multi-release JAR has alternatives for later versions.
+    // Skip the classes that a multi-release JAR has for later versions, which are only alternatives.
     let classes =
         index.files.iter().filter(|it| it.ends_with(".class") && !it.contains("META-INF/versions/"));
     let compiled = classes.take(CLASSES_READ_MAX).filter_map(|file| match index.bytes(file)[..] {

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{Error, Kind, Result, Settings, path};
 
-/// In order of preference.
+/// Candidate document roots, in order of preference.
 const PHP_ROOTS: [&str; 9] =
     ["public", "web", "webroot", "public_html", "htdocs", "httpdocs", "docroot", "www", "html"];
 const STATIC_ROOTS: [&str; 11] =
@@ -19,10 +19,10 @@ const JAVA_BUILD_FILES: [&str; 4] = ["pom.xml", "build.gradle", "build.gradle.kt
 const OTHER_LANGUAGES: [(&str, &str); 3] =
     [("go.mod", "Go"), ("Cargo.toml", "Rust"), ("Dockerfile", "a container image")];
 
-/// How much a file says about the runtime.
+/// How strongly a file indicates the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Strength {
-    /// A list of dependencies, which may be of tools only.
+    /// A list of dependencies, which may be only for development tools.
     Hint,
     /// An HTML page, which any runtime may serve.
     Page,
@@ -38,7 +38,7 @@ pub(super) struct Candidate {
     pub file: String,
 }
 
-/// What a package is written as, and the file that shows it.
+/// The package's kind, and the file that reveals it.
 pub(super) fn kind(index: &Index<'_>) -> (Kind, &'static str) {
     let has_layers = || index.text("manifest.json").contains("\"Layers\"");
     let has_classes = || index.files.iter().any(|file| file.ends_with(".class"));
@@ -144,7 +144,7 @@ fn php_candidate(index: &Index<'_>) -> Option<Candidate> {
     let is_usual = |file: &str| depth(file) == 0 || PHP_ROOTS.contains(&path::parent(file));
     let (strength, file) = match entry {
         Some(file) if is_usual(&file) => (Strength::EntryPoint, file),
-        // Served as static files, PHP code would be published with its passwords.
+        // Any PHP file counts, because serving it as a static file would publish its source and passwords.
         _ => (Strength::Code, (*index.own_with_extension(&["php"]).first()?).to_owned()),
     };
     Some(Candidate { runtime: Runtime::Php, strength, file })
@@ -165,10 +165,10 @@ fn static_candidate(index: &Index<'_>) -> Option<Candidate> {
 
 fn php_root(index: &Index<'_>) -> Option<String> {
     let usual = PHP_ROOTS.into_iter().find(|root| index.has(&format!("{root}/index.php")));
-    // Frameworks keep a stub in the root for hosts that cannot change the document root. Elsewhere the root's
-    // index.php is the application, and public/ is one of its folders.
+    // In a framework, the root's `index.php` is only a stub for hosts that cannot change the document root.
+    // In other applications it is the entry point, and `public/` is an ordinary folder.
     let is_framework = index.first_of(&["artisan", "spark", "bin/cake", "bin/console"]).is_some();
-    // A page that only asks the administrator to change the document root.
+    // Recognise an `index.php` that only tells the administrator to change the document root.
     let page = index.text("index.php").to_lowercase().replace(' ', "");
     let is_notice = |root: &str| page.contains("documentroot") && page.contains(root) && !page.contains('$');
     match usual {
@@ -190,7 +190,7 @@ fn has_root_page(index: &Index<'_>) -> bool {
     index.first_of(&INDEX_PAGES).is_some()
 }
 
-/// The directory, and its index page.
+/// Finds the document root of a static site, and its index page.
 fn static_root(index: &Index<'_>) -> Option<(String, String)> {
     let with_page = |root: &str| {
         let page = INDEX_PAGES.into_iter().map(|page| path::join(root, page)).find(|page| index.has(page))?;
@@ -200,7 +200,7 @@ fn static_root(index: &Index<'_>) -> Option<(String, String)> {
     let named = staticfile
         .lines()
         .find_map(|line| path::normalise(line.strip_prefix("root:")?.trim().trim_matches(['"', '\''])).ok());
-    // Beside a package.json, the root's index.html is a bundler's source.
+    // Next to a `package.json`, the root's `index.html` is a bundler's input, so prefer the built output.
     let built = || index.has("package.json").then(|| built_root(index)).flatten();
     let named = named.or_else(built).and_then(|root| with_page(&root));
     named.or_else(|| [""].into_iter().chain(STATIC_ROOTS).find_map(with_page)).or_else(|| {

@@ -31,7 +31,7 @@ const USUAL: [&str; 14] = [
 ];
 const USUAL_IF_EMPTY: [&str; 8] =
     ["data", "storage", "documents", "photos", "images", "downloads", "exports", "sessions"];
-/// Below these, a usual name belongs to the code.
+/// Below these directories, a folder with a typical name for uploads is part of the code.
 const CODE_DIRECTORIES: [&str; 16] = [
     "src",
     "lib",
@@ -50,14 +50,14 @@ const CODE_DIRECTORIES: [&str; 16] = [
     "wp-admin",
     "wp-includes",
 ];
-/// Frameworks keep compiled code there, which belongs to one release.
+/// Directories in which frameworks keep compiled code, which belongs to one release.
 const COMPILED: [&str; 5] = ["var/cache", "app/cache", "bootstrap/cache", "storage/framework", "tmp/cache"];
 const CODE: [&str; 18] = [
     "php", "phtml", "inc", "py", "js", "mjs", "cjs", "ts", "jsx", "tsx", "vue", "css", "twig", "tpl", "ejs",
     "sh", "class", "jar",
 ];
 const DEPTH_MAX: usize = 3;
-/// Of an index.php that only prevents a listing.
+/// Maximum size of an `index.php` that only prevents a directory listing.
 const GUARD_BYTES_MAX: usize = 2000;
 
 static UPLOAD_SETTING: LazyLock<Regex> = LazyLock::new(|| {
@@ -68,7 +68,7 @@ static UPLOAD_SETTING: LazyLock<Regex> = LazyLock::new(|| {
 static GUARD: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(?m)^[^*/#\n]*(\$|\b(include|require|function|class))"));
 
-/// A directory that the code shows to be written to. It need not exist.
+/// A directory that the application's code writes to. It need not exist in the package.
 pub(super) struct Written {
     pub directory: String,
     pub file: String,
@@ -81,7 +81,7 @@ pub(super) struct Written {
 pub(super) fn inspect(index: &Index<'_>, mut written: Vec<Written>, found: &mut Detection) {
     written.extend(index.directories.iter().filter_map(|directory| by_name(index, directory)));
     written.retain(|candidate| config::shared_directory(&candidate.directory).is_ok());
-    // Outer directories first; of equal ones, the first keeps its evidence.
+    // Sort outer directories first. Among duplicates, the first one's evidence is kept.
     written.sort_by(|a, b| a.directory.cmp(&b.directory));
     written.dedup_by(|later, earlier| later.directory == earlier.directory);
     let mut shared: Vec<SharedDirectory> = Vec::new();
@@ -151,7 +151,8 @@ fn code_in<'a>(index: &'a Index<'_>, directory: &str) -> Option<&'a str> {
         .find(|file| CODE.contains(&&*path::extension(file)) && !is_placeholder(index, file))
 }
 
-/// A stray script must not silently cost the uploads.
+/// Whether a directory holds uploads. A stray script in it must not make it count as code, or the uploads
+/// would be lost silently.
 fn holds_uploads(index: &Index<'_>, directory: &str) -> bool {
     let is_document = |file: &str| ["jpg", "jpeg", "png", "pdf"].contains(&&*path::extension(file));
     path::file_name(directory).to_lowercase().contains("upload") && index.below(directory).any(is_document)

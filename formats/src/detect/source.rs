@@ -38,21 +38,21 @@ impl Syntax {
     }
 }
 
-/// The three texts have the same offsets: what one of them leaves out is replaced by spaces.
+/// A source file in three versions with identical offsets. Whatever a version omits is replaced by spaces.
 pub(crate) struct Source<'a> {
     pub file: &'a str,
     pub syntax: Syntax,
     raw: String,
-    /// Without comments, and without the HTML around PHP.
+    /// The text without comments, and without the HTML around PHP.
     pub text: String,
-    /// Also without the contents of strings.
+    /// The same text, also without the contents of strings.
     pub code: String,
-    /// The contents of strings.
+    /// The ranges of the strings' contents.
     pub strings: Vec<Range<usize>>,
     fallbacks: OnceCell<Vec<Range<usize>>>,
 }
 
-/// What starts at some offset, with lengths in bytes.
+/// The token that starts at an offset, with lengths in bytes.
 enum Token {
     Code(usize),
     Comment(usize),
@@ -95,7 +95,7 @@ impl<'a> Source<'a> {
         Self { file, syntax, raw, text, code, strings, fallbacks: OnceCell::new() }
     }
 
-    /// None in a compiled class.
+    /// The line number of an offset; `None` in a compiled class.
     pub fn line(&self, offset: usize) -> Option<usize> {
         (self.syntax != Syntax::Class).then(|| line_at(&self.raw, offset))
     }
@@ -124,7 +124,7 @@ impl<'a> Source<'a> {
             && !word.is_some_and(|word| word.eq_ignore_ascii_case("function") || word == "new")
     }
 
-    /// From an offset to the end of the block or the parentheses that it is in.
+    /// The range from an offset to the end of its enclosing block or parentheses.
     pub fn rest_of_block(&self, offset: usize) -> Range<usize> {
         let (code, mut end, mut depth) = (self.code.as_bytes(), offset, 1);
         while end < code.len() {
@@ -166,7 +166,8 @@ fn token(rest: &str, syntax: Syntax) -> Token {
         (Java | JavaScript, [b'/', b'/', ..]) | (Python, [b'#', ..]) => Token::Comment(line()),
         (Python | Java, [b'"', b'"', b'"', ..] | [b'\'', b'\'', b'\'', ..]) => string(rest, 3),
         (Php, [b'\'' | b'"' | b'`', ..]) | (JavaScript, [b'`', ..]) => string(rest, 1),
-        // A quotation mark in a regular expression must not hide the rest of the file.
+        // End the string at the end of the line, so that a quote in a regular expression does not hide the
+        // rest of the file.
         (Python | Java | JavaScript | Class, [b'\'' | b'"', ..]) => string(&rest[..line()], 1),
         (_, bytes) => {
             let mut length = 1;
@@ -202,7 +203,7 @@ fn heredoc(rest: &str) -> Token {
     Token::Text { opening, content, closing: 0 }
 }
 
-/// The Java of a JSP, on its original lines.
+/// Extracts the Java code of a JSP, keeping its line numbers.
 fn scriptlets(mut page: &str) -> String {
     let mut java = String::new();
     while !page.is_empty() {

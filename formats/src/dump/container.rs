@@ -9,9 +9,10 @@ use std::{
 
 use super::{DumpError, Engine};
 
-/// The longest signature is that of a tar archive.
+/// Number of bytes read to detect a format. The longest signature is that of a tar archive.
 const SIGNATURE_BYTES: u64 = 262;
-/// A browser may compress a compressed download again; more layers are not a dump.
+/// Maximum number of compression layers. A browser may compress a compressed download again, but a file with
+/// more layers is not a dump.
 const LAYERS_MAX: usize = 4;
 
 type Result<T> = std::result::Result<T, DumpError>;
@@ -26,7 +27,7 @@ pub fn read<T>(path: &Path, engine: Engine, consume: Consumer<'_, T>) -> Result<
     read_from(File::open(path).map_err(DumpError::Read)?, engine, consume)
 }
 
-/// The same for a file that is open.
+/// Passes the SQL in an open file to `consume`.
 pub fn read_from<T>(
     mut file: impl Read + Seek + Send,
     engine: Engine,
@@ -96,7 +97,7 @@ enum Archive<'a> {
     Directory(&'a Path),
 }
 
-/// `pg_restore` converts an archive to SQL, which is then treated like any other.
+/// Converts an archive to SQL with `pg_restore`. The result is then treated like any other SQL.
 fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T>) -> Result<T> {
     if engine != Engine::Postgres {
         return Err(DumpError::OtherEngine(Engine::Postgres));
@@ -125,7 +126,7 @@ fn from_archive<T>(archive: Archive<'_>, engine: Engine, consume: Consumer<'_, T
     match (consumed, copied) {
         (Err(error @ DumpError::Write(_)), _) => Err(error),
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(DumpError::Read(error)),
-        // It is killed by SIGPIPE, and has no exit code, if the consumer stopped first.
+        // `pg_restore` is killed by SIGPIPE, and has no exit code, if the consumer stopped first.
         _ if status.code().is_some_and(|code| code != 0) => {
             Err(DumpError::Archive(message.trim().to_owned()))
         }

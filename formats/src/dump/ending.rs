@@ -9,13 +9,13 @@ const ADMINER: &str = "Adminer's closing comment with the date";
 const CHARACTER_SET: &str = "the closing SET CHARACTER_SET_CLIENT";
 const COMMIT: &str = "COMMIT";
 
-/// The endings that have been announced and not yet seen.
+/// Tracks the trailers that a dump's headers promise, in order to detect truncation.
 #[derive(Default)]
 pub struct Endings {
-    /// Each with the line that announced it.
+    /// The trailers still expected, each with the line of the header that promised it.
     expected: Vec<(&'static str, u64)>,
     has_seen_ending: bool,
-    /// Its versions 2 and 3 often omit the ending.
+    /// Whether the dump is from version 2 or 3 of phpMyAdmin, which often omit the trailer.
     is_old_phpmyadmin: bool,
 }
 
@@ -26,7 +26,7 @@ impl Endings {
         }
     }
 
-    /// Concatenated dumps need one ending each.
+    /// Records a trailer. Concatenated dumps need one each.
     fn found(&mut self, ending: &str) {
         if let Some(at) = self.expected.iter().rposition(|(known, _)| *known == ending) {
             self.expected.remove(at);
@@ -42,7 +42,7 @@ impl Endings {
         let (ending, engine) = match text {
             "PostgreSQL database dump" => (PG_DUMP, Engine::Postgres),
             "PostgreSQL database cluster dump" => (PG_DUMPALL, Engine::Postgres),
-            // Versions before 10 wrote no ending.
+            // Dump formats before 10 wrote no trailer, so expect none from them.
             _ if starts(&["MySQL dump 10.", "MariaDB dump 10."]) => (MYSQLDUMP, Engine::MariaDb),
             _ if starts(&["Adminer "]) && text.ends_with(" dump") => {
                 (ADMINER, if text.contains("PostgreSQL") { Engine::Postgres } else { Engine::MariaDb })

@@ -7,18 +7,18 @@ use std::ops::Range;
 
 use super::lexer::{self, Kind, Syntax, Token};
 
-/// Shorter statements are sent as they are.
+/// Minimum size of a statement that is split. Shorter ones are sent as they are.
 const STATEMENT_BYTES_MIN: usize = 8 << 20;
-/// Shorter literals stay in the statement.
+/// Minimum size of a literal that is extracted. Shorter ones stay in the statement.
 const LITERAL_BYTES_MIN: usize = 256 << 10;
-/// Even, so that a chunk of hexadecimal digits is a number of bytes.
+/// Size of a chunk. It is even, so that a chunk of hexadecimal digits is a whole number of bytes.
 const CHUNK_BYTES: usize = 2 << 20;
-/// `CONCAT` returns NULL, without an error, if its result is too large.
+/// Statement that raises an error for an oversized value, for which `CONCAT` would silently return NULL.
 const TOO_LARGE: &str =
     "'SIGNAL SQLSTATE ''45000'' SET MESSAGE_TEXT = ''a value is larger than max_allowed_packet'''";
 
 struct Literal<'a> {
-    /// In the statement, including `_binary`.
+    /// The literal's range in the statement, including `_binary`.
     range: Range<usize>,
     prefix: &'static str,
     contents: &'a [u8],
@@ -77,7 +77,7 @@ fn large_literals(insert: &[u8], syntax: Syntax) -> Vec<Literal<'_>> {
     found
 }
 
-/// Never splits an escape sequence, a doubled quote or a UTF-8 character.
+/// Splits a literal into chunks, never inside an escape sequence, a doubled quote or a UTF-8 character.
 fn chunks(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let mut end = 0;

@@ -15,7 +15,7 @@ pub struct Syntax {
 }
 
 impl Syntax {
-    /// With the engine's default settings.
+    /// The syntax under the engine's default settings.
     pub fn of(engine: Engine) -> Self {
         Self { engine, backslash_escapes: engine == Engine::MariaDb }
     }
@@ -94,7 +94,7 @@ pub fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
     text.windows(wanted.len()).position(|window| window == wanted)
 }
 
-/// Without the line feed.
+/// The length of the line, without the line feed.
 pub fn line_length(text: &[u8]) -> usize {
     text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len())
 }
@@ -103,12 +103,13 @@ pub fn is_word_byte(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
 }
 
-/// The first line of a recent mariadb-dump. It contains a client command that older clients reject.
+/// Whether this is the first line that a recent `mariadb-dump` writes. It contains a client command that
+/// older clients reject.
 fn is_sandbox_line(text: &[u8]) -> bool {
     text.starts_with(br"/*M!999999\-") || text.starts_with(br"/*!999999\-")
 }
 
-/// A doubled quote does not end the token.
+/// Returns the length of a quoted token. A doubled quote does not end it.
 fn quoted(text: &[u8], escape: Option<u8>) -> Option<usize> {
     let (quote, mut at) = (text[0], 1);
     loop {

@@ -4,7 +4,7 @@ use super::{Action, Report, lexer::Kind, statement::Statement};
 
 const OLD_DATABASE: &str = "left out the old database's name and settings";
 
-/// What is left out, and the statements that it consists of.
+/// The omitted features, each with the statements that make it up.
 const OMITTED: [(&str, &[&str]); 3] = [
     (OLD_DATABASE, &["CREATE|ALTER|DROP DATABASE|SCHEMA", "CREATE OR REPLACE DATABASE|SCHEMA"]),
     (
@@ -25,7 +25,8 @@ const OMITTED: [(&str, &[&str]); 3] = [
     ),
 ];
 
-/// Engines whose tables hold their own rows, so that the dump has all of them.
+/// Storage engines whose tables can be converted to InnoDB, because they hold their own rows, so the dump has
+/// all of them.
 const CONVERTED_ENGINES: &str = "MyISAM|Aria|MEMORY|HEAP|ARCHIVE|CSV|TokuDB|RocksDB|ndbcluster";
 /// Table options that InnoDB rejects, or that refer to the old server's disks and keys.
 const STORAGE_OPTIONS: [&str; 3] = [
@@ -57,7 +58,7 @@ const LANGUAGES: [(&str, &str); 19] = [
     ("tr", "turkish"),
 ];
 
-/// `database` is the name that the dump selected last.
+/// Adapts a statement for MariaDB. `database` is the name that the dump selected last.
 pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Report) -> Action {
     if statement.equals("USE ?") {
         return Action::Use(statement.name(1));
@@ -83,7 +84,8 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
     if statement.equals("SET sql_mode = ?") {
         allow_engine_substitution(statement, report);
     }
-    // The header of mysqldump, which also turns off other checks: rows that the old server held are accepted as they are.
+    // Extend mysqldump's header to turn off further checks, so that rows which the old server held are
+    // accepted as they are.
     if statement.equals("SET @ OLD_SQL_MODE = @ @ SQL_MODE , SQL_MODE = 'NO_AUTO_VALUE_ON_ZERO'") {
         let mode = "'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', check_constraint_checks = 0";
         statement.replace(statement.token_count() - 1, mode);
@@ -123,7 +125,8 @@ impl Sequences {
     }
 }
 
-/// Only administrators may name another definer; the importing user becomes the definer instead.
+/// Removes a `DEFINER` clause, because only administrators may name another user there. The importing user
+/// becomes the definer.
 fn remove_definer(statement: &mut Statement, report: &mut Report) {
     let Some(object) = statement.find("VIEW|TRIGGER|FUNCTION|PROCEDURE|EVENT|PACKAGE|TABLE") else { return };
     let Some(at) = statement.find("DEFINER = ?").filter(|at| *at < object) else { return };
@@ -147,7 +150,8 @@ fn replace_collations(statement: &mut Statement, report: &mut Report) {
     }
 }
 
-/// MySQL 8's collations do not ignore trailing spaces. Their replacements must not either, or distinct keys would collide.
+/// Returns the nearest MariaDB collation. MySQL 8's collations do not ignore trailing spaces, and their
+/// replacements must not either, or distinct keys would collide.
 fn nearest_collation(mysql: &str) -> Option<String> {
     let (language, sensitivity) = mysql.strip_prefix("utf8mb4_")?.split_once("0900_")?;
     if sensitivity == "bin" {
@@ -158,7 +162,8 @@ fn nearest_collation(mysql: &str) -> Option<String> {
     Some(format!("utf8mb4_uca1400_{language}nopad_{}", sensitivity.trim_end_matches("_ks")))
 }
 
-/// A routine keeps the mode that the dump sets for it. With this one, it would fail when it creates a MEMORY table.
+/// Removes `NO_ENGINE_SUBSTITUTION` from the SQL mode. A routine keeps the mode that the dump sets for it,
+/// and would otherwise fail when it creates a `MEMORY` table.
 fn allow_engine_substitution(statement: &mut Statement, report: &mut Report) {
     let modes = statement.name(3);
     let (removed, kept): (Vec<&str>, Vec<&str>) =
@@ -170,7 +175,7 @@ fn allow_engine_substitution(statement: &mut Statement, report: &mut Report) {
 }
 
 fn convert_storage(statement: &mut Statement, report: &mut Report) {
-    // Table options follow the columns, where the same words could be names.
+    // Look for table options only after the column list, where the same words could be names.
     let columns = statement.find("(").filter(|_| statement.starts("CREATE"));
     let options = columns.and_then(|open| statement.closing(open)).unwrap_or(0);
     let query = statement.find("SELECT").unwrap_or(usize::MAX);

@@ -62,7 +62,7 @@ pub struct Options {
     pub engine: Engine,
     /// The database to take from a dump that has several.
     pub only: Option<String>,
-    /// The ending may be missing, because somebody edited the dump.
+    /// Whether to accept a missing trailer, because the dump was edited.
     pub is_edited: bool,
 }
 
@@ -124,14 +124,14 @@ impl DumpError {
     }
 }
 
-/// What becomes of a statement or a client command.
+/// How a statement or a client command is handled.
 enum Action {
-    /// Send it, with its edits.
+    /// Send the statement, with its edits.
     Keep,
-    /// Send it within this PL/pgSQL exception clause.
+    /// Send the statement within this PL/pgSQL exception clause.
     Try(String),
     Replace(&'static str),
-    /// Leave it out, with this note for the user.
+    /// Omit the statement, with this note for the user.
     Omit(&'static str),
     /// The following statements are for this database of the old server.
     Use(String),
@@ -142,7 +142,7 @@ pub fn translate(file: &Path, options: &Options, output: &mut dyn Write) -> Resu
     container::read(file, options.engine, &mut |input| translate_sql(input, options, output))
 }
 
-/// The same for SQL that is not compressed.
+/// Translates SQL that is not compressed.
 pub fn translate_sql(
     input: &mut dyn Read,
     options: &Options,
@@ -205,7 +205,8 @@ impl Translation<'_> {
                 }
             },
             (Piece::Delimiter, Engine::MariaDb) => {
-                // The client recognises it only at the start of a line, and the caller may have used the first one.
+                // The client recognises `DELIMITER` only at the start of a line, and the caller may already
+                // have written to the first line.
                 let start: &[u8] = if line == 1 { b"\nDELIMITER " } else { b"DELIMITER " };
                 self.write(&[start, &self.script.delimiter].concat())?;
             }
@@ -349,7 +350,7 @@ impl Translation<'_> {
         if !is_one_selected {
             return Err(DumpError::Databases(self.databases.into_iter().collect()));
         }
-        // A dump of an empty database has a header and an ending, and is valid.
+        // A dump without content is valid if it has a header and a trailer: its database was empty.
         if !self.has_content && !self.endings.has_seen_ending() {
             return Err(DumpError::Empty);
         }

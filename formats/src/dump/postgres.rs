@@ -10,7 +10,7 @@ const POSTGIS_SCHEMAS: [&str; 2] = ["topology", "tiger"];
 const MISSING_OBJECT: &str =
     "undefined_table OR undefined_column OR undefined_object OR undefined_function OR invalid_schema_name";
 
-/// What is left out, and the statements that it consists of.
+/// The omitted features, each with the statements that make it up.
 const OMITTED: [(&str, &[&str]); 7] = [
     (
         "left out owners and grants",
@@ -65,10 +65,10 @@ const OMITTED: [(&str, &[&str]); 7] = [
 
 #[derive(Default)]
 pub struct Rules {
-    /// `pg_dump --clean` drops objects before it creates the first one.
+    /// Whether the dump has created an object yet. `pg_dump --clean` drops objects only before that.
     has_created: bool,
     is_in_transaction: bool,
-    /// Between `\restrict` and `\unrestrict`, where a genuine dump has no other psql command.
+    /// Whether we are between `\restrict` and `\unrestrict`, where a genuine dump has no other psql command.
     is_restricted: bool,
 }
 
@@ -97,7 +97,8 @@ impl Rules {
         self.tolerated_errors(statement).map_or(Action::Keep, Action::Try)
     }
 
-    /// The dump's own transactions become savepoints, so that its `COMMIT` cannot commit half of the import.
+    /// Turns the dump's own transactions into savepoints, so that its `COMMIT` cannot commit half of the
+    /// import.
     fn transaction(&mut self, statement: &Statement) -> Option<&'static str> {
         if statement.starts_any(&["BEGIN", "START TRANSACTION"]) {
             let is_nested = std::mem::replace(&mut self.is_in_transaction, true);
@@ -119,7 +120,8 @@ impl Rules {
             || statement.starts("ALTER") && statement.find("DROP").is_some();
         let sets_postgis_sequence = statement.starts("SELECT pg_catalog . setval (")
             && statement.name(5).split_once('.').is_some_and(|(schema, _)| POSTGIS_SCHEMAS.contains(&schema));
-        // Omitting a restrictive policy for several roles would give the existing ones more access.
+        // A restrictive policy for several roles must not be skipped, because the roles that do exist would
+        // get more access.
         let restricts_several = statement.find("RESTRICTIVE").and(statement.find("TO ? ,")).is_some();
         if !self.has_created && statement.starts("DROP SCHEMA") {
             Some("invalid_schema_name OR insufficient_privilege THEN NULL".into())
@@ -135,7 +137,8 @@ impl Rules {
         }
     }
 
-    /// Commands that read or write files, run programs or disable error handling are never passed to psql.
+    /// Handles a psql command. Those that read or write files, run programs or disable error handling are
+    /// never passed to psql.
     pub fn command(&mut self, text: &[u8], line: u64) -> Result<Action, DumpError> {
         let command = String::from_utf8_lossy(text);
         let command = command.trim();
@@ -158,7 +161,7 @@ impl Rules {
     }
 }
 
-/// From `shop`, `"Shop";` or `-reuse-previous=on "dbname='old shop'"`.
+/// Extracts the name from `shop`, `"Shop";` or `-reuse-previous=on "dbname='old shop'"`.
 fn connected_database(arguments: &str) -> String {
     let name = arguments.split_once("dbname=").map_or(arguments, |(_, name)| name);
     name.trim().trim_matches(['"', '\'', ';']).to_owned()
@@ -168,7 +171,7 @@ fn omission(statement: &Statement) -> Option<&'static str> {
     let count = statement.token_count();
     let last_action_sets_owner =
         statement.starts("ALTER") && statement.is(count.saturating_sub(3), "OWNER TO ?");
-    // Not `RENAME owner TO x`, and not a list of actions.
+    // Exclude `RENAME owner TO x` and lists of actions.
     let has_other_action =
         statement.find("RENAME").is_some() || statement.is(count.saturating_sub(4), ", OWNER");
     if last_action_sets_owner && !has_other_action {

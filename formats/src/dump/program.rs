@@ -4,12 +4,13 @@ use std::{fs, path::Path, process::Command};
 
 use scp_model::{database::Engine, root::Software};
 
-/// Where a server links the roots that it has unpacked.
+/// The directory in which a server links the root file systems that it has unpacked.
 pub const ROOTS: &str = "/run/scp/roots";
 const LOADER: &str = "ld-linux-x86-64.so.2";
 
-/// The machine's own program, unless that is older than `version`, and the machine is a server with the city's root of that
-/// version. Without a version the newest one is wanted.
+/// Returns a command for a PostgreSQL program. Uses this machine's own, unless that is older than `version`
+/// and the machine is a server with the city's root file system for that version. Without a version, the
+/// newest is used.
 pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
     let is_installed =
         |version: &str| Path::new("/usr/lib/postgresql").join(version).join("bin").join(program).exists();

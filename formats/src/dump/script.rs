@@ -9,7 +9,8 @@ use super::{
 };
 
 const READ_BYTES: usize = 64 << 10;
-/// Neither engine accepts more than 1 GiB in a statement or a row; hexadecimal notation doubles that.
+/// Maximum size of the buffer. Neither engine accepts more than 1 GiB in a statement or a row, and
+/// hexadecimal notation doubles that.
 const BUFFER_BYTES_MAX: usize = 2 << 30;
 
 pub enum Piece {
@@ -19,7 +20,7 @@ pub enum Piece {
     Command,
     /// A `DELIMITER` line, without its line feed. The new delimiter is already in effect.
     Delimiter,
-    /// Without its delimiter.
+    /// A statement, without its delimiter.
     Statement,
     /// The part of a statement before a backslash command of psql.
     Interrupted,
@@ -29,7 +30,8 @@ pub enum Piece {
 
 pub struct Script<'a> {
     input: BufReader<&'a mut dyn Read>,
-    /// Ends with a complete line, so only quotes and block comments can continue beyond it.
+    /// Buffered input. It ends with a complete line, so only quotes and block comments can continue beyond
+    /// it.
     buffer: Vec<u8>,
     /// The first byte of the buffer that has not been returned.
     start: usize,
@@ -51,7 +53,7 @@ impl<'a> Script<'a> {
         }
     }
 
-    /// What was read and not returned yet.
+    /// The bytes that were read and not returned yet.
     pub fn rest(&self) -> &[u8] {
         &self.buffer[self.start..]
     }
@@ -104,7 +106,8 @@ impl<'a> Script<'a> {
         }
     }
 
-    /// A delimiter can consist of a word's characters, and ends the word, as in `END$$`.
+    /// Finds a delimiter inside a word. A delimiter can consist of word characters, and still ends the word,
+    /// as in `END$$`.
     fn word_before_delimiter(&self, at: usize) -> Option<usize> {
         let rest = Some(&self.rest()[at..]).filter(|_| self.delimiter != b";")?;
         let belongs = |end: &usize| {
@@ -161,7 +164,8 @@ pub fn line_feeds(text: &[u8]) -> usize {
     text.iter().filter(|byte| **byte == b'\n').count()
 }
 
-/// In PostgreSQL, a semicolon within parentheses or `BEGIN ATOMIC … END` does not end a statement.
+/// Tracks nesting, because in PostgreSQL a semicolon within parentheses or `BEGIN ATOMIC … END` does not end
+/// a statement.
 #[derive(Default)]
 struct Nesting {
     parentheses: usize,

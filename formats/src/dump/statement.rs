@@ -7,7 +7,8 @@ use super::{
     lexer::{self, Kind, Syntax, Token},
 };
 
-/// Enough for the table name. Later tokens of an `INSERT` are data, which no rule may see.
+/// Number of tokens of an `INSERT` that are read, which is enough for the table name. Later tokens are row
+/// data, which no rewrite rule may touch.
 const INSERT_TOKENS_MAX: usize = 6;
 
 pub struct Statement {
@@ -36,7 +37,7 @@ impl Statement {
         self.tokens.len()
     }
 
-    /// Empty beyond the last token.
+    /// Returns a token, or an empty slice beyond the last one.
     pub fn token(&self, at: usize) -> &[u8] {
         self.tokens.get(at).map_or(&[], |token| &self.text[token.range.clone()])
     }

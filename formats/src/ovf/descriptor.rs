@@ -20,12 +20,14 @@ const DISK: &str = "17";
 /// OVF 2 also uses "logical disk".
 const LOGICAL_DISK: &str = "31";
 
-/// A VM has a few dozen devices. The limit bounds the work that a descriptor can cause.
+/// Maximum number of devices, which bounds the work that a descriptor can cause. A VM has a few dozen.
 pub const DEVICES_MAX: usize = 256;
 
-/// Longer names of a product's class or instance are ignored: each of its properties would repeat them.
+/// Maximum length of a product's class or instance name. Longer ones are ignored, because the name is
+/// repeated in the key of each property.
 const QUALIFIER_BYTES_MAX: usize = 256;
-/// How VMware's and VirtualBox's names continue after "win" or "Windows". VMware calls Server 2003 `winNet`.
+/// Suffixes after "win" or "Windows" in VMware's and VirtualBox's names for versions before Vista. VMware
+/// calls Server 2003 `winNet`.
 const BEFORE_VISTA: [&str; 10] = ["31", "95", "98", "me", "nt", "2000", "xp", "net", "2003", "server2003"];
 
 /// The items that describe one device. An item of the selected configuration precedes the general one, whose fields it overrides.
@@ -36,7 +38,8 @@ impl<'a> Device<'a> {
         self.0.iter().copied().find_map(|item| item.field(name))
     }
 
-    /// Handwritten descriptors repeat an id for different devices.
+    /// Whether `item` describes this device. The id alone does not decide that, because handwritten
+    /// descriptors reuse ids for different devices.
     fn includes(&self, item: &Element) -> bool {
         let is_same = |name: &str| self.field(name) == item.field(name);
         let is_override = item.attribute("configuration").is_some()
@@ -63,7 +66,7 @@ pub fn text(bytes: &[u8]) -> String {
     scp_client::input::text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// `configuration` selects one of an appliance's sizes.
+/// Parses a descriptor. `configuration` selects one of an appliance's sizes.
 pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, String> {
     let envelope = Element::parse(text).map_err(|why| format!("it is not valid XML: {why}"))?;
     let system = system(&envelope)?;
@@ -87,7 +90,7 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     let (hard_drives, mut properties) = (of(&[DISK, LOGICAL_DISK]), Properties::new());
     add_properties(&envelope, configuration, &mut properties);
     let mut disks = disks(&envelope, system, &hard_drives, &properties)?;
-    // Without a CD to install from, a blank disk cannot be the boot disk.
+    // Without a CD to install from, a blank disk cannot boot, so move the first disk with data to the front.
     if let Some(first) = disks.iter().position(|disk| disk.file.is_some()).filter(|_| cd.is_none()) {
         disks[..=first].rotate_right(1);
     }
@@ -126,7 +129,7 @@ fn configurations(envelope: &Element) -> impl Iterator<Item = &Element> {
     envelope.within("DeploymentOptionSection", "Configuration")
 }
 
-/// Collections can be nested.
+/// Finds all systems, including those in nested collections.
 fn systems(parent: &Element) -> Vec<&Element> {
     parent.all("VirtualSystem").chain(parent.all("VirtualSystemCollection").flat_map(systems)).collect()
 }
@@ -181,7 +184,8 @@ fn devices(items: Vec<&Element>) -> Vec<Device<'_>> {
     devices
 }
 
-/// Reads from the outside in, because a property can refer to one of the enclosing collection.
+/// Collects properties from the outermost element inwards, because a property can refer to one of the
+/// enclosing collection.
 fn add_properties(parent: &Element, configuration: Option<&str>, properties: &mut Properties) {
     for product in parent.all("ProductSection") {
         let [class, instance] = ["class", "instance"]
@@ -201,7 +205,7 @@ fn add_properties(parent: &Element, configuration: Option<&str>, properties: &mu
     }
 }
 
-/// Digits, or `${KEY}`.
+/// Parses digits, or resolves `${KEY}`.
 fn number(text: &str, properties: &Properties) -> Option<u64> {
     match text.strip_prefix("${") {
         Some(rest) => properties.get(rest.strip_suffix('}')?).copied(),
@@ -209,7 +213,7 @@ fn number(text: &str, properties: &Properties) -> Option<u64> {
     }
 }
 
-/// VMware's `Config` and `ExtraConfig`.
+/// Reads a setting from VMware's `Config` and `ExtraConfig`.
 fn setting<'a>(section: &'a Element, key: &str) -> Option<&'a str> {
     section.children.iter().find(|it| it.attribute("key") == Some(key))?.attribute("value")
 }
@@ -255,7 +259,7 @@ fn memory_mib(item: &Device<'_>) -> Result<u64, String> {
     mib(quantity(item)?, item.field("AllocationUnits").unwrap_or("MegaBytes"))
 }
 
-/// Units are `byte * 2^20`, or words as VirtualBox writes them.
+/// Converts an amount to MiB. Units are `byte * 2^20`, or words as VirtualBox writes them.
 fn mib(amount: u64, unit: &str) -> Result<u64, String> {
     let plain = unit.replace(' ', "").to_ascii_lowercase();
     let power = |text: &str| {
@@ -286,8 +290,8 @@ fn file(envelope: &Element, id: &str) -> Result<File, String> {
     Ok(File { name, size_bytes, is_gzip, is_chunked: found.attribute("chunkSize").is_some() })
 }
 
-/// In the order of the `DiskSection`, which is that of the other hypervisor, unless VMware names a boot disk.
-/// Drives that name the same disk each get their own.
+/// The disks in the order of the `DiskSection`, which is that of the other hypervisor, unless VMware names a
+/// boot disk. Drives that name the same disk each get their own.
 fn disks(
     envelope: &Element,
     system: &Element,
@@ -363,7 +367,7 @@ fn disk(envelope: &Element, disk: &Element, id: &str, properties: &Properties) -
     Ok(Disk { size_mib, file })
 }
 
-/// VirtualBox has the addresses in its own section, with an item for each enabled adapter.
+/// Reads the NICs. VirtualBox has their addresses in its own section, with an item for each enabled adapter.
 fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, String> {
     let adapters = vbox.into_iter().flat_map(|hardware| hardware.within("Network", "Adapter"));
     let mut adapters = adapters.filter(|adapter| adapter.attribute("enabled") == Some("true"));

@@ -16,7 +16,7 @@ impl Algorithm {
     fn named(name: &str) -> Option<Self> {
         match name.trim().to_ascii_uppercase().as_str() {
             "SHA1" => Some(Self::Sha1),
-            // OpenSSL 3 prints the second names.
+            // OpenSSL 3 prints the `SHA2-` spellings.
             "SHA256" | "SHA2-256" => Some(Self::Sha256),
             "SHA512" | "SHA2-512" => Some(Self::Sha512),
             _ => None,
@@ -24,7 +24,7 @@ impl Algorithm {
     }
 }
 
-/// Its text is the algorithm and the value, such as `sha256:HEX`.
+/// A digest. Its text form is the algorithm and the value, such as `sha256:HEX`.
 #[derive(Debug)]
 pub struct Digest {
     algorithm: Algorithm,

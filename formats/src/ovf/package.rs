@@ -15,9 +15,10 @@ use tempfile::NamedTempFile;
 use super::{Error, ErrorKind, composed, decomposed, descriptor, error::Result, manifest, vmdk};
 use crate::detect::index::quoted;
 
-/// Descriptors with licences in many languages have some hundred KiB.
+/// Maximum size of a descriptor or manifest. Descriptors with licences in many languages have a few hundred
+/// KiB.
 const TEXT_BYTES_MAX: u64 = 8 << 20;
-/// A disk of 1 TiB in chunks of 2 GiB has 512.
+/// Maximum number of files in a package. A disk of 1 TiB in chunks of 2 GiB has 512.
 const MEMBERS_MAX: usize = 10_000;
 const COPY_AGAIN: &str = "copy or export it again";
 
@@ -63,7 +64,7 @@ impl Member {
         Ok(file.take(self.size_bytes()))
     }
 
-    /// At most `count` bytes from `offset` on.
+    /// Reads at most `count` bytes, starting at `offset`.
     pub fn bytes(&self, offset: u64, count: u64) -> Result<Vec<u8>> {
         let start = self.range.start + offset.min(self.size_bytes());
         let (rest, mut bytes) = (Self { range: start..self.range.end, ..self.clone() }, Vec::new());
@@ -116,7 +117,7 @@ impl Folder {
         Ok(None)
     }
 
-    /// Some exporters write a name as a URL, and others as it is.
+    /// Finds a file by name. Some exporters write a name as a URL, and others unencoded.
     pub fn get(&self, name: &str) -> Result<Member> {
         let found = match self.find(name)? {
             None => self.find(&percent_decoded(name))?,
@@ -220,7 +221,7 @@ impl Package {
                 )),
             _ => damaged(error.to_string()),
         })?;
-        // macOS adds a file `._NAME` for the attributes of each one.
+        // Skip the `._NAME` files in which macOS stores each file's attributes.
         let is_descriptor =
             |it: &&Member| it.name.to_lowercase().ends_with(".ovf") && !it.name.starts_with("._");
         let descriptor = members.iter().find(is_descriptor).cloned();
@@ -295,7 +296,8 @@ impl Package {
     }
 }
 
-/// Such a member lacks the holes of its file. bsdtar writes them by default, and pax marks them as regular files.
+/// Whether a member is sparse, and so lacks the holes of its file. bsdtar writes such members by default, and
+/// pax marks them as regular files.
 fn is_sparse(entry: &mut tar::Entry<'_, fs::File>) -> io::Result<bool> {
     let kind = entry.header().entry_type();
     if !kind.is_file() {

@@ -12,7 +12,7 @@ use crate::detect::index::quoted;
 const MARK: &[u8] = b"# Disk DescriptorFile";
 const SECTOR_BYTES: u64 = 512;
 
-/// The ranges that make up the disk; none if the file is not a descriptor.
+/// The ranges that make up the disk, or `None` if the file is not a descriptor.
 pub fn extents(file: &Member, folder: &Folder) -> Result<Option<Vec<Member>>> {
     if file.bytes(0, MARK.len() as u64)? != MARK {
         return Ok(None);

@@ -8,7 +8,7 @@ use quick_xml::{
     events::{BytesStart, Event},
 };
 
-/// Descriptors have about ten levels.
+/// Maximum nesting depth. Descriptors have about ten levels.
 const DEPTH_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -85,7 +85,7 @@ impl Element {
     }
 }
 
-/// An entity that XML does not predefine stays as it is written.
+/// Resolves XML entities. One that XML does not predefine stays as it is written.
 fn unescaped(text: &str) -> String {
     unescape(text).map_or_else(|_| text.to_owned(), Into::into)
 }

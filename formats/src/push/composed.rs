@@ -18,7 +18,7 @@ use crate::{
     compose::{Composition, is_composed},
 };
 
-/// Vendors' images migrate their databases at the first start.
+/// Health timeout of a composed application. Vendors' images migrate their databases at the first start.
 const HEALTH_TIMEOUT_S: u32 = 300;
 
 impl Plan {
@@ -109,7 +109,8 @@ impl Plan {
         total_memory_mib(&self.program, default, before)
     }
 
-    /// A new database takes the city's default version if that is new enough, since the servers have it already.
+    /// Chooses the versions of new databases. The city's default is preferred if it is new enough, since the
+    /// servers already have it.
     pub(super) fn select_database_versions(&mut self, city: &v1::AppSettings) {
         for database in self.settings.databases.iter_mut().flatten() {
             let (Some(engine), Some(oldest)) = (database.engine, database.stock.version.clone()) else {
@@ -180,7 +181,8 @@ fn check_settings(stated: &Settings) -> Result<()> {
     )))
 }
 
-/// The record of the options that decide what the file means. A forgotten one would remove a service or empty a password.
+/// Records the options that affect the Compose file's meaning, and checks them against the previous push.
+/// Forgetting one would remove a service or empty a password.
 fn repeated_options(
     options: &v1::ComposeOptions,
     before: Option<&v1::App>,

@@ -8,7 +8,7 @@ use scp_model::app::{HealthKind, Program, Runtime};
 
 use crate::{Prepared, RuntimeChoice, Settings, SharedDirectory, detect::python::GUNICORN_THREADS};
 
-/// The settings that rank below the stated ones and above the detected ones.
+/// The settings kept from earlier pushes. They rank below the stated ones, and above the detected ones.
 pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
     let shared = before.mounts.iter().map(|it| SharedDirectory { path: it.path.clone(), share: None });
     let shared = Some(shared.collect::<Vec<_>>()).filter(|shared| !shared.is_empty());
@@ -25,13 +25,15 @@ pub fn settings(before: &v1::App, prepared: &Prepared) -> Settings {
     }
 }
 
-/// `found` is what the package gives by itself; none if that is not enough to run it. Settings that have no flag are kept
-/// only if the package `has_no_files` of configuration, so that deleting a line from such a file has an effect.
+/// Returns the earlier settings that are kept. `found` is what the package gives by itself, or `None` if that
+/// is not enough to run it. Settings that have no flag are kept only if the package has no configuration
+/// files (`has_no_files`), so that deleting a line from such a file has an effect.
 fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_files: bool) -> Settings {
     let is_undecided = found.is_none();
     let found = found.unwrap_or_else(|| stated.clone());
     let is_same_runtime = found.runtime.as_ref().is_none_or(|it| {
-        // Any package with an index.html looks static, and serving it so would publish its source code.
+        // Do not switch a running application to static: any package with an `index.html` looks static, and
+        // serving it so would publish its source code.
         it.runtime == before.runtime
             || it.runtime == Runtime::Static && stated.runtime.is_none() && before.command.is_some()
     });
@@ -57,7 +59,8 @@ fn kept(before: Program, found: Option<Settings>, stated: &Settings, has_no_file
     kept
 }
 
-/// Detected commands differ in one word only: the module or file that they start. Release 0.3 detected no threads.
+/// Whether `command` looks like an earlier result of detection. Detected commands differ in only one word:
+/// the module or file that they start. Thread options are ignored, because release 0.3 added none.
 fn is_like(command: &str, detected: &str) -> bool {
     let [command, detected] = [command, detected].map(|it| it.replace(GUNICORN_THREADS, ""));
     let (own, detected) = (command.split(' '), detected.split(' '));

@@ -42,7 +42,8 @@ pub struct Refusal {
 /// How a package is run.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct Plan {
-    /// The stated settings, over those that the application keeps, over the detected ones.
+    /// The stated settings, which override those that the application keeps, which override the detected
+    /// ones.
     pub settings: Settings,
     pub program: v1::AppProgram,
     pub serving: v1::AppServing,
@@ -52,7 +53,7 @@ pub struct Plan {
     /// A line for each main setting of the application that changes.
     pub changes: Vec<String>,
     pub mode: Mode,
-    /// For [`Self::select_version`].
+    /// The requirement for [`Self::select_version`].
     requirement: Option<Requirement>,
     is_version_stated: bool,
 }
@@ -102,7 +103,8 @@ impl Plan {
         Ok(plan.with_workers(before))
     }
 
-    /// For a city, or a client, that does not support persistent applications. A Compose file has no other mode.
+    /// Adapts the plan for a city, or a client, that does not support persistent applications. A Compose file
+    /// has no other mode.
     #[must_use]
     pub fn without_new_persistence(mut self) -> Self {
         if self.is_newly_persistent() && !self.is_composed() {
@@ -119,7 +121,8 @@ impl Plan {
         matches!(self.mode, Mode::NewPersistent { .. })
     }
 
-    /// A new persistent application has none: it needs no guess.
+    /// Returns the mounts of shared directories. A new persistent application gets none, because it keeps all
+    /// of its files anyway.
     pub fn mounts(&self, owner: &Owner<'_>, before: Option<&v1::App>) -> Vec<AppMount> {
         let shared = self.settings.shared.as_deref().filter(|_| !self.is_newly_persistent());
         owner.mounts(shared.unwrap_or_default(), before.map_or(&[], |it| &it.mounts))
@@ -132,7 +135,7 @@ impl Plan {
         self.mounts(owner, before).into_iter().map(|it| it.share).chain(persistent).collect()
     }
 
-    /// The size of the application's own share. None: the default, or what it has.
+    /// The size of the application's own share, or `None` for the default or its current size.
     pub fn share_size_mib(&self) -> Option<u64> {
         match self.mode {
             Mode::NewPersistent { share_mib } => self.settings.share_size_mib.or(Some(share_mib)),
@@ -140,7 +143,8 @@ impl Plan {
         }
     }
 
-    /// The capacity that a new application needs beside its databases. An existing one needs some only for larger instances.
+    /// The capacity that a new application needs apart from its databases. An existing application needs more
+    /// only for larger instances.
     pub fn demand(&self, name: &str, before: Option<&v1::App>) -> v1::CapacityQuery {
         if let Some(before) = before {
             let present = composed::total_memory_mib(&before.program, before.memory_mib, None);
@@ -222,7 +226,7 @@ pub enum CertificateSource {
     Existing,
     Wildcard,
     CityAuthority,
-    /// It has to be ordered.
+    /// The certificate has to be ordered by ACME.
     Acme,
 }
 

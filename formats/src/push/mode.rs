@@ -5,13 +5,13 @@ use scp_model::app::Runtime;
 
 use crate::{Package, Prepared};
 
-/// A share has one inode for so many bytes.
+/// A share has one inode per this many bytes.
 const INODE_BYTES: u64 = 16 << 10;
-/// For what the application writes, at least.
+/// Minimum free space for what the application writes.
 const FREE_MIB: u64 = 512;
-/// For installed dependencies, whose size is not known before the build.
+/// Space for installed dependencies, whose size is not known before the build.
 const BUILD_MIB: u64 = 2048;
-/// For the volumes of a Compose file, into which images often copy their code.
+/// Space for the volumes of a Compose file, into which images often copy their code.
 const VOLUMES_MIB: u64 = 3584;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -25,7 +25,8 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// A new application is persistent, unless it is static, or its instances or shared directories are stated.
+    /// Chooses the mode. A new application is persistent, unless it is static, or its instances or shared
+    /// directories are stated.
     pub(super) fn of(prepared: &Prepared, program: &v1::AppProgram, before: Option<&v1::App>) -> Self {
         let (stated, package) = (&prepared.stated, &prepared.package);
         match before {
@@ -45,14 +46,14 @@ pub fn can_write(program: &v1::AppProgram) -> bool {
     program.runtime != Runtime::Static.word() || program.command.is_some()
 }
 
-/// In whole GiB. The share holds a package twice while the next release is staged.
+/// The share's size, rounded to whole GiB. The share holds a package twice while the next release is staged.
 pub fn persistent_share_mib(program: &v1::AppProgram, size_bytes: u64, files: u64) -> u64 {
     let package_mib =
         if program.runtime == Runtime::Oci.word() { 0 } else { size_bytes.max(files * INODE_BYTES) >> 20 };
     (FREE_MIB + 2 * package_mib + if program.needs_build { BUILD_MIB } else { 0 }).next_multiple_of(1024)
 }
 
-/// The same for a Compose file and the files that it mounts.
+/// Returns the share size for a Compose file and the files that it mounts.
 pub(super) fn composed_share_mib(package: &Package) -> u64 {
     let package_mib = package.size_bytes().max(package.file_count() as u64 * INODE_BYTES) >> 20;
     (VOLUMES_MIB + 2 * package_mib).next_multiple_of(1024)

@@ -30,21 +30,21 @@ pub const RESETTABLE: [&str; 16] = [
     "overlay",
     "compose",
 ];
-/// They mean nothing to another language.
+/// Settings that are specific to a runtime, and mean nothing to another language.
 const OF_THE_RUNTIME: [&str; 5] = ["packages", "command", "build", "release", "document_root"];
 
-/// What becomes of an application's record in a push.
+/// The effect of a push on an application's record.
 #[derive(Default)]
 pub(super) struct Record {
     /// The entries that stay.
     pub kept: BTreeMap<String, String>,
-    /// Their values.
+    /// The values of the entries that stay.
     pub settings: Settings,
     /// Keys, and tables such as `php`, that return to what is detected.
     dropped: Vec<String>,
 }
 
-/// `php` of `php.date.timezone`.
+/// The table of a key, such as `php` for `php.date.timezone`.
 fn table(key: &str) -> &str {
     key.split('.').next().unwrap_or(key)
 }
@@ -59,7 +59,8 @@ impl Record {
         for (key, source) in before.stated.iter().filter(|(key, _)| !prepared.origins.contains_key(*key)) {
             if prepared.origin_files.contains(source) || is_other_runtime && OF_THE_RUNTIME.contains(&&**key)
             {
-                // A directory stays shared until a list leaves it out.
+                // Do not reset shared directories: a directory stays shared until an explicit list leaves it
+                // out.
                 record.dropped.extend((key != "shared").then(|| key.clone()));
             } else if !record.is_dropped(key) {
                 record.kept.insert(key.clone(), source.clone());
@@ -74,7 +75,7 @@ impl Record {
         self.dropped.iter().any(|it| it == key || it == table(key))
     }
 
-    /// For the output of a push.
+    /// A summary for the output of a push.
     pub fn summary(&self) -> Option<String> {
         let mut keys: Vec<&str> =
             self.kept.keys().map(|key| table(key)).filter(|it| *it != "shared").collect();
@@ -106,7 +107,7 @@ fn check_overlays(before: &v1::App, prepared: &Prepared) -> Result<()> {
 fn values(before: &v1::App) -> Settings {
     let Ok(program) = Program::try_from(&before.program) else { return Settings::default() };
     let shared = before.mounts.iter().map(|it| SharedDirectory { path: it.path.clone(), share: None });
-    // A detected directory that was turned off is not in the program.
+    // A detected static directory that the user turned off appears only in the record, not in the program.
     let turned_off =
         before.stated.keys().filter_map(|key| Some((key.strip_prefix("static.")?.to_owned(), String::new())));
     Settings {

@@ -18,10 +18,10 @@ use super::Refusal;
 use crate::SharedDirectory;
 
 const DATABASE_STORAGE_MIB: u64 = 2048;
-/// Of a share whose size is not stated.
+/// Size of a share whose size is not stated.
 pub const SHARE_SIZE_MIB: u64 = 1024;
 
-/// The application that needs them, which may not exist yet.
+/// The application that needs the databases and shares. It may not exist yet.
 pub struct Owner<'a> {
     pub name: &'a str,
     pub project: Option<String>,
@@ -38,22 +38,22 @@ pub struct Owner<'a> {
 #[derive(Debug, Clone, Default)]
 pub struct WantedDatabase {
     pub name: String,
-    /// With an engine, it is created if it does not exist.
+    /// If an engine is given, the database is created if it does not exist.
     pub engine: Option<Engine>,
     /// The database within it, which is created if necessary.
     pub schema: Option<String>,
     pub any_login: Option<bool>,
     pub scheme: Option<String>,
-    /// Of a new one.
+    /// Memory of a newly created database.
     pub memory_mib: Option<u64>,
     pub storage_mib: Option<u64>,
     pub version: Option<String>,
     pub locale: Option<String>,
-    /// It is installed if necessary.
+    /// An extension, which is installed if necessary.
     pub extension: Option<String>,
-    /// Of its engine.
+    /// Settings of the database's engine.
     pub settings: Vec<(String, String)>,
-    /// A dump is imported, which takes a login.
+    /// Whether a dump will be imported, which needs a database user.
     pub has_dump: bool,
 }
 
@@ -73,14 +73,15 @@ pub enum ShareStep {
     Keep,
 }
 
-/// For a database's user. No two of its characters look alike, and none needs quoting: 139 bits.
+/// Generates a password of 139 bits for a database's user. No two of its characters look alike, and none
+/// needs quoting.
 pub fn new_password() -> String {
     const LETTERS: &[u8] = b"ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz23456789";
     let mut random = rand::rng();
     (0..24).map(|_| char::from(LETTERS[random.random_range(0..LETTERS.len())])).collect()
 }
 
-/// `start` and `end` joined, within the length of a name.
+/// Joins `start` and `end`, shortened to the maximum length of a name.
 fn joined(start: &str, end: &str) -> String {
     format!("{start:.0$}-{end}", NAME_BYTES_MAX - 1 - end.len())
 }
@@ -115,7 +116,8 @@ impl<'a> Owner<'a> {
         }
     }
 
-    /// A rollback with data binds `NAME-r7` in place of `NAME`. The settings still state `NAME`, which has the abandoned data.
+    /// Returns the database that is actually bound for a stated name. A rollback with data binds a copy such
+    /// as `NAME-r7`, while the settings still state `NAME`, which has the abandoned data.
     fn after_rollbacks(&self, stated: &str) -> String {
         let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
         let is_restored = |name: &&str| {
@@ -146,7 +148,8 @@ impl<'a> Owner<'a> {
         wanted.collect()
     }
 
-    /// The check to make before an application or its `missing` databases are created. None: nothing needs capacity.
+    /// The check to make before an application or its `missing` databases are created, or `None` if nothing
+    /// needs capacity.
     pub fn capacity_query<'w>(
         &self,
         missing: impl Iterator<Item = &'w WantedDatabase>,
@@ -162,7 +165,7 @@ impl<'a> Owner<'a> {
         (query.database_memory_mib > 0 || query.instances > 0 || query.resized_app.is_some()).then_some(query)
     }
 
-    /// What to create, given the database that has the wanted name. None: nothing.
+    /// The database to create, given the one that has the wanted name; `None` if nothing is needed.
     pub fn database_order(
         &self,
         wanted: &WantedDatabase,
@@ -199,8 +202,8 @@ impl<'a> Owner<'a> {
         }
     }
 
-    /// The application gets a user of its own, so a new password for the database's first user does not lock it out. In
-    /// both engines all users may do everything with all tables.
+    /// Plans a binding. The application gets its own user, so a new password for the database's first user
+    /// does not lock it out. In both engines all users may do everything with all tables.
     pub fn binding(&self, wanted: &WantedDatabase, database: &Resource<Database>) -> Binding {
         let spec = &database.spec;
         let bound =
@@ -232,7 +235,8 @@ impl<'a> Owner<'a> {
         Binding { change: Some(change).filter(|it| *it != DatabaseChange::default()), user, schema, bind }
     }
 
-    /// A directory that is mounted already stays where its files are, unless another share is named for it.
+    /// Plans the mounts of shared directories. One that is already mounted stays on its share, unless another
+    /// share is named for it.
     pub fn mounts(&self, shared: &[SharedDirectory], before: &[AppMount]) -> Vec<AppMount> {
         let mount = |it: &SharedDirectory| {
             let named = it.share.as_ref().map(ToString::to_string);
@@ -251,7 +255,8 @@ impl<'a> Owner<'a> {
         shared.iter().map(mount).collect()
     }
 
-    /// A persistent application shares a directory where it is, so no file has to move, in either mode.
+    /// Mounts a persistent application's directory from where it already is on the share, so that no file has
+    /// to move in either mode.
     fn mount_in_place(&self, path: &str) -> Option<AppMount> {
         let (share, is_image) = self.persistent?;
         let directory = if is_image {

@@ -94,7 +94,8 @@ fn select<'a>(language: &str, required: &Requirement, city: &'a v1::AppSettings)
     })
 }
 
-/// The city would refuse a missing runtime too, but only after the upload and the database.
+/// Checks that the runtime exists. The city would reject a missing one too, but only after the upload and the
+/// creation of the database.
 pub fn check_runtime(program: &v1::AppProgram, city: &v1::AppSettings) -> Result<(), Refusal> {
     match &program.root {
         Some(root) if !city.runtimes.iter().any(|it| it.name == *root) => Err(Refusal {

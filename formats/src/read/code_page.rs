@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-/// The characters of the bytes from 128 on. The first page is the one that the ZIP format specifies.
+/// For each code page, the characters of the bytes from 128 on. The first page is the one that the ZIP format
+/// specifies.
 const PAGES: [&str; 9] = [
     // 437
     "ÇüéâäàåçêëèïîìÄÅÉæÆôöòûùÿÖÜ¢£¥₧ƒ\
@@ -51,7 +52,7 @@ const PAGES: [&str; 9] = [
      ΐΑΒΓΔΕΖΗΘΙΚΛΜΝΞΟΠΡ\u{fffd}ΣΤΥΦΧΨΩΪΫάέήί\
      ΰαβγδεζηθικλμνξοπρςστυφχψωϊϋόύώ\u{fffd}",
 ];
-/// So many names are looked for.
+/// Maximum number of names that are searched for.
 const NAMES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,7 +65,8 @@ impl CodePage {
         name.iter().map(|byte| decode(byte).expect("a page has 128 characters")).collect()
     }
 
-    /// The page in which `text` mentions most of the names, and whether no other reading of them is as likely.
+    /// Guesses the code page under which `text` mentions the most of these file names. Also returns whether
+    /// no other decoding is equally likely.
     pub fn guess(names: &[Vec<u8>], text: &str) -> (Self, bool) {
         let parts = names.iter().flat_map(|name| name.split(|byte| b"/\\".contains(byte)));
         let parts: BTreeSet<&[u8]> = parts.filter(|part| !part.is_ascii()).collect();
@@ -78,7 +80,7 @@ impl CodePage {
     }
 }
 
-/// The lines of a file that may mention such a name, with the escapes of URLs decoded.
+/// Extracts the lines of a file that may mention a non-ASCII file name, with URL escapes decoded.
 pub(super) fn mentions(mut rest: &[u8]) -> String {
     let mut bytes = Vec::with_capacity(rest.len());
     while let Some((first, after)) = rest.split_first() {

@@ -16,7 +16,7 @@ use crate::{
     tree::Entry,
 };
 
-/// In the root, with the patterns of `.gitignore`. The later file wins.
+/// Ignore files in the root, with the pattern syntax of `.gitignore`. The later file wins.
 const IGNORE_FILES: [&str; 2] = [".cfignore", ".scpignore"];
 
 pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut Builder) -> Result<()> {
@@ -40,7 +40,8 @@ pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut 
             }
             let Some(name) = builder.admit(&raw)? else { continue };
             let entry = if metadata.is_dir() {
-                // Of a virtual environment only the marker is listed, by which the package then drops it.
+                // For a virtual environment, list only its marker file, by which the package later recognises
+                // and drops it.
                 let marker = local.join(VENV_MARKER);
                 match marker.metadata() {
                     Ok(found) => builder

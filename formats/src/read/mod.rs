@@ -23,9 +23,9 @@ use crate::{
 };
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// Some 250 bytes for each entry of the largest package.
+/// Maximum total size of all names: about 250 bytes for each entry of the largest package.
 const NAME_BYTES_MAX: usize = 48 << 20;
-/// What file managers, version control and Python leave behind.
+/// Files that file managers, version control and Python leave behind.
 const JUNK: [&str; 10] = [
     "__MACOSX",
     ".DS_Store",
@@ -128,7 +128,7 @@ struct Builder {
     workspace: Workspace,
     entries: usize,
     bytes: u64,
-    /// Of paths and of the targets of links, which stay in memory.
+    /// Total size of the paths and link targets, which stay in memory.
     name_bytes: usize,
     spool: Option<Arc<File>>,
     spool_bytes: u64,
@@ -154,7 +154,7 @@ impl Builder {
         }
     }
 
-    /// Counts an entry and returns its path; none if it is left out.
+    /// Counts an entry and returns its path, or `None` if it is left out.
     fn admit(&mut self, raw: &str) -> Result<Option<String>> {
         self.workspace.check_running()?;
         self.entries += 1;
@@ -220,7 +220,8 @@ impl Builder {
     }
 }
 
-/// Fails when an allowance of bytes is used up. It bounds the metadata that archive libraries read into memory.
+/// A reader that fails when its byte allowance is used up. It bounds the metadata that archive libraries read
+/// into memory.
 struct Metered<R> {
     inner: R,
     allowance: Rc<Cell<u64>>,

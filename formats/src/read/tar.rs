@@ -15,15 +15,16 @@ use crate::{
 };
 
 pub(super) const BLOCK_BYTES: u64 = 512;
-/// For the long names and extended attributes of one entry.
+/// Size limit for the long names and extended attributes of one entry.
 const HEADER_BYTES_MAX: u64 = 1 << 20;
-/// For the padding after the last entry.
+/// Size limit for the padding after the last entry.
 const TRAILER_BYTES_MAX: u64 = 64 << 20;
 
-/// No server unpacks more of a package.
+/// Maximum unpacked size of a stored package. No server unpacks more.
 const STORED_BYTES_MAX: u64 = 5 << 30;
 
-/// By the first header's checksum, since the oldest format has no magic number. An empty archive is all zeros.
+/// Detects tar by the first header's checksum, since the oldest format has no magic number. An empty archive
+/// is all zeros.
 pub(super) fn is_tar(head: &[u8]) -> bool {
     if head.len() as u64 != BLOCK_BYTES {
         return false;
@@ -72,15 +73,15 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
     for entry in archive.entries().map_err(|error| Error::damaged(&place, error))? {
         let mut entry = entry.map_err(|error| Error::damaged(&place, error))?;
         let raw = path::from_bytes(&entry.path_bytes());
-        // Headers count beyond a generous share, so that they cannot make the work unbounded.
+        // Count unusually large headers against the size limit, so that they cannot make the work unbounded.
         builder.count_bytes(&raw, (HEADER_BYTES_MAX - allowance.get()).saturating_sub(16 * BLOCK_BYTES))?;
         allowance.set(u64::MAX);
         add(&raw, &mut entry, builder)?;
         allowance.set(HEADER_BYTES_MAX);
         place = format!("after {raw:?}");
     }
-    // The library stops at the first of two blocks of zeros, or silently at the end of the input. Reading to the end
-    // also verifies the checksum of the compression.
+    // Read the trailer ourselves: the library stops at the first of the two zero blocks, or silently at the
+    // end of the input. Reading to the end also verifies the compression's checksum.
     allowance.set(TRAILER_BYTES_MAX);
     let mut trailer = archive.into_inner();
     let mut block = [0; BLOCK_BYTES as usize];
@@ -88,7 +89,8 @@ pub(super) fn read(mut reader: impl Read, builder: &mut Builder) -> Result<()> {
         return Err(Error::damaged(&place, "the end marker is missing"));
     }
     match io::copy(&mut trailer, &mut io::sink()) {
-        // macOS's tar pads its output with zeros after the gzip stream, whose checksum is verified by then.
+        // Tolerate the zeros with which macOS's tar pads its output after the gzip stream. The checksum has
+        // been verified by then.
         Err(error) if error.to_string() != "invalid gzip header" => Err(Error::damaged("at its end", error)),
         _ => Ok(()),
     }
@@ -112,7 +114,7 @@ fn add(raw: &str, entry: &mut tar::Entry<'_, impl Read>, builder: &mut Builder) 
         EntryType::Symlink => Entry::Link(target),
         EntryType::Link => hard_link(&name, &target, builder)?,
         EntryType::Char | EntryType::Block | EntryType::Fifo => return Err(special_file(&name)),
-        // Of `tar --listed-incremental`.
+        // A directory entry of `tar --listed-incremental`.
         _ if kind.as_byte() == b'D' => Entry::Directory,
         _ => {
             return Err(Error::package(format!(
@@ -124,13 +126,13 @@ fn add(raw: &str, entry: &mut tar::Entry<'_, impl Read>, builder: &mut Builder) 
     builder.insert(name, new)
 }
 
-/// The library would return such a file's map of holes as its content.
+/// Whether an entry is a pax sparse file, for which the library would return the map of holes as its content.
 fn is_pax_sparse(entry: &mut tar::Entry<'_, impl Read>) -> bool {
     let Ok(Some(extensions)) = entry.pax_extensions() else { return false };
     extensions.flatten().any(|extension| extension.key_bytes().starts_with(b"GNU.sparse."))
 }
 
-/// A hard link becomes a copy.
+/// Turns a hard link into a copy.
 fn hard_link(name: &str, target: &str, builder: &mut Builder) -> Result<Entry> {
     match path::normalise(target).ok().and_then(|target| builder.tree.entries.get(&target)).cloned() {
         Some(Entry::File(file)) => builder.count_bytes(name, file.content.size).map(|()| Entry::File(file)),

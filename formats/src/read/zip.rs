@@ -19,11 +19,13 @@ use crate::{
     tree::{self, Entry, FileEntry},
 };
 
-/// The end record and the longest comment after it.
+/// Maximum size of a ZIP's tail: the end record and the longest comment after it.
 const TAIL_BYTES_MAX: u64 = 22 + 65_535;
-/// The library holds the central directory in memory. This is over 300 bytes for each of 200,000 entries.
+/// Maximum size of the central directory, which the library holds in memory. It allows over 300 bytes for
+/// each of 200,000 entries.
 const DIRECTORY_BYTES_MAX: u64 = 64 << 20;
-/// Files that refer to others by name, and how much of each and of all is searched.
+/// Extensions of the files that refer to other files by name. The constants below limit how much of each, and
+/// of all, is searched.
 const REFERRING: [&str; 10] = ["html", "htm", "php", "inc", "css", "js", "json", "xml", "jsp", "md"];
 const REFERRING_BYTES_MAX: u64 = 256 << 10;
 const SEARCHED_BYTES_MAX: usize = 16 << 20;
@@ -34,7 +36,8 @@ const TYPE_LINK: u32 = 0o120_000;
 const TYPE_PIPE: u32 = 0o010_000;
 const TYPE_FILE: u32 = 0o100_000;
 
-/// A ZIP is recognised by its end, since an executable JAR starts with a shell script.
+/// Whether the file has a ZIP end record. A ZIP is recognised by its end, because an executable JAR starts
+/// with a shell script.
 pub(super) fn has_end_record(reader: &mut (impl Read + Seek)) -> io::Result<bool> {
     let size = reader.seek(SeekFrom::End(0))?;
     reader.seek(SeekFrom::Start(size.saturating_sub(TAIL_BYTES_MAX)))?;
@@ -53,7 +56,8 @@ pub(super) fn read(mut reader: impl Read + Seek, builder: &mut Builder) -> Resul
         return Err(damaged(&"it is unreadable, or exceeds the limit of 64 MiB"));
     }
     let mut archive = archive.map_err(|error| damaged(&error))?;
-    // A truncated archive can end with a stored JAR, whose directory the library then finds.
+    // Detect a truncated archive that ends with an uncompressed JAR, whose central directory the library
+    // would use instead.
     if magic == *b"PK\x03\x04" && archive.offset() != 0 {
         return Err(damaged(&"it does not describe the start of the file"));
     }
@@ -93,7 +97,7 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
                  archive, and push the directory"
             )));
         }
-        // Entries that share their data would have it decompressed over and over.
+        // Refuse overlapping entries, whose shared data would be decompressed over and over (a ZIP bomb).
         unclaimed = unclaimed
             .checked_sub(file.compressed_size())
             .ok_or_else(|| Error::damaged(format_args!("in {name:?}"), "its data overlaps other entries"))?;
@@ -103,7 +107,7 @@ fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder
     Ok(())
 }
 
-/// For the names that are not UTF-8. A damaged entry is reported when it is unpacked.
+/// Chooses the code page for the names that are not UTF-8. A damaged entry is reported when it is unpacked.
 fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Builder) -> CodePage {
     let raw_names =
         (0..archive.len()).filter_map(|at| Some(archive.by_index_raw(at).ok()?.name_raw().to_vec()));
@@ -135,7 +139,7 @@ fn choose_code_page(archive: &mut ZipArchive<impl Read + Seek>, builder: &mut Bu
     page
 }
 
-/// macOS and Linux write UTF-8 without setting its flag.
+/// Decodes an entry's name. macOS and Linux write UTF-8 without setting its flag.
 fn entry_name(file: &ZipFile<'_, impl Read>, page: CodePage) -> String {
     str::from_utf8(file.name_raw()).map_or_else(|_| page.decode(file.name_raw()), str::to_owned)
 }
@@ -155,7 +159,8 @@ fn add(file: &mut ZipFile<'_, impl Read>, page: CodePage, builder: &mut Builder)
         TYPE_PIPE | 0o020_000 | 0o060_000 | 0o140_000 if content.size == 0 => {
             return Err(special_file(&name));
         }
-        // Some Java tools set every bit of the mode.
+        // Treat any other file type as a regular, non-executable file, because some Java tools set every bit
+        // of the mode.
         kind => {
             let is_executable = matches!(kind, 0 | TYPE_FILE) && mode & 0o100 != 0;
             Entry::File(FileEntry { content, mtime_s: mtime_s(file).unwrap_or_default(), is_executable })
@@ -164,7 +169,8 @@ fn add(file: &mut ZipFile<'_, impl Read>, page: CodePage, builder: &mut Builder)
     builder.insert(name, entry)
 }
 
-/// The DOS time has no zone. It is read as UTC, so that the result is the same everywhere.
+/// Returns an entry's modification time. The DOS time has no zone, and is read as UTC so that the result is
+/// the same everywhere.
 fn mtime_s(file: &ZipFile<'_, impl Read>) -> Option<u64> {
     let exact = file.extra_data_fields().find_map(|field| match field {
         ExtraField::ExtendedTimestamp(stamp) => stamp.mod_time(),
@@ -179,7 +185,7 @@ fn mtime_s(file: &ZipFile<'_, impl Read>) -> Option<u64> {
     date.with_hms(dos.hour(), dos.minute(), dos.second()).ok()?.assume_utc().unix_timestamp().try_into().ok()
 }
 
-/// Archives from Windows have no modes. If no file is executable, those that start with `#!` become so.
+/// Marks files that start with `#!` as executable if no file is, because archives from Windows have no modes.
 fn mark_scripts(builder: &mut Builder) -> Result<()> {
     if builder.tree.files().any(|(_, file)| file.is_executable) {
         return Ok(());
@@ -192,8 +198,9 @@ fn mark_scripts(builder: &mut Builder) -> Result<()> {
     Ok(())
 }
 
-/// The library silently keeps the last of the entries with one name, so this reads the central directory again.
-/// Java's build tools repeat licences and the like in `META-INF/`, which is harmless.
+/// Finds conflicting entries with the same name. The library silently keeps the last, so this reads the
+/// central directory again. Java's build tools repeat licences and the like in `META-INF/`, which is
+/// harmless.
 fn conflicting_duplicate(mut reader: impl Read + Seek, start: u64) -> io::Result<Option<String>> {
     reader.seek(SeekFrom::Start(start))?;
     let mut seen = HashMap::new();

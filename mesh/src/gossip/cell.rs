@@ -19,25 +19,25 @@ use std::{
 
 use scp_model::NodeId;
 
-/// The most members of a cell: messages of 200 had 6.7 KB on average, measured before they were
-/// compressed.
+/// Maximum members of a gossip cell. With 200 members, messages averaged 6.7 KB before compression.
 pub const CELL_MEMBERS_MAX: usize = 200;
-/// Two, so that one may die.
+/// Number of ambassadors, the members that represent a cell in the city-wide cell. With two, one may fail.
 pub const AMBASSADORS: usize = 2;
 
 /// The city's members as the state has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// Whether the state holds the node to be up.
+    /// Each member, with whether the state considers it up.
     pub members: BTreeMap<NodeId, bool>,
-    /// Take part in the city-wide cell whatever their cell: one of them leads and wants to know all.
+    /// The voters. They also join the city-wide cell, because one of them is the leader and needs to know all
+    /// nodes.
     pub voters: BTreeSet<NodeId>,
 }
 
-/// A prefix of node ids.
+/// Identifies a gossip cell: the group of nodes whose ids share a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CellId {
-    /// Its bits, at the top; the rest is zero.
+    /// The cell's prefix in the most significant bits; the other bits are zero.
     prefix: u64,
     bits: u8,
 }
@@ -47,7 +47,7 @@ impl CellId {
         Self { prefix: node.0 & !Self::rest(bits), bits }
     }
 
-    /// The bits of an id that the prefix does not fix.
+    /// Mask of the id bits that follow a prefix of length `bits`.
     fn rest(bits: u8) -> u64 {
         u64::MAX.checked_shr(bits.into()).unwrap_or(0)
     }
@@ -56,7 +56,7 @@ impl CellId {
         NodeId(self.prefix)..=NodeId(self.prefix | Self::rest(self.bits))
     }
 
-    /// Whether it is the only one.
+    /// Whether this is the city's only cell.
     pub(crate) fn is_whole_city(self) -> bool {
         self.bits == 0
     }
@@ -101,7 +101,7 @@ impl Roster {
         cells
     }
 
-    /// The members that speak for a cell: the first that are up.
+    /// The members that represent a cell in the city-wide cell: its first members that are up.
     pub fn ambassadors(&self, cell: CellId) -> Vec<NodeId> {
         let up = |node: &NodeId| self.members.get(node).copied().unwrap_or(false);
         let mut candidates: Vec<_> = self.members_of(cell).filter(up).collect();
@@ -110,7 +110,7 @@ impl Roster {
         candidates
     }
 
-    /// Who takes part in the city-wide cell; nobody as long as one cell holds all.
+    /// The members of the city-wide cell; empty as long as one cell holds all nodes.
     pub fn correspondents(&self) -> BTreeSet<NodeId> {
         match self.cells().as_slice() {
             [] | [_] => BTreeSet::new(),
@@ -122,7 +122,7 @@ impl Roster {
     }
 }
 
-/// SplitMix64's finaliser: an order that has nothing to do with the id's own.
+/// SplitMix64's finaliser, used to order ids independently of their numeric order.
 pub(crate) fn mix(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -20,21 +20,23 @@ use super::{
     news::Version,
 };
 
-/// Beside members' ids in the city-wide circle: an ambassador's word for a member of its cell.
+/// Key prefix under which an ambassador (a cell's representative) publishes each member of its cell, by id,
+/// in the city-wide gossip.
 const SPOKEN_FOR: &str = "n:";
-/// A member with all its facts at their longest, in base64.
+/// Maximum size of a report about one member, with all its facts at their longest, in base64.
 const WORD_BYTES_MAX: usize = 8 << 10;
 /// How long deleted keys and dead members are remembered: longer than any partition that heals by itself.
 const DELETED_GRACE: Duration = Duration::from_secs(3600);
 const DEAD_GRACE: Duration = Duration::from_secs(24 * 3600);
 
-/// The rarest signs of life that still count, far above what the budget leaves of them at 200 members.
+/// Longest heartbeat interval at which a member still counts as alive. It is far above the interval that the
+/// send budget imposes on 200 members.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// Signs of life by which a member's next is expected: few, because they come the rarer the more members
-/// come to be known, and each member keeps so many of every other.
+/// Number of past heartbeats used to predict a member's next one. It is small, because heartbeats get rarer
+/// as more members become known, and each member stores this many for every other.
 const HEARTBEATS_KEPT: usize = 16;
 
-/// An ambassador's word for a member.
+/// What a cell's ambassador reports to the city about one member of the cell.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Word {
     alive: bool,
@@ -54,12 +56,12 @@ impl Drop for Membership {
 
 impl Membership {
     pub(super) async fn begin(task: &Task, circle: Circle, partners: &[NodeId]) -> Option<Self> {
-        // chitchat begins no exchange while it knows of nobody, and takes no seeds later. Any seed will do for one who begins
-        // alone: with whom an exchange is, is not chitchat's choice.
+        // chitchat starts no exchange while it knows no node, and accepts no seeds later. Any seed will do
+        // for a node that starts alone, because chitchat does not choose the exchange partners.
         let anybody = [NodeId(!task.us.0)];
         let seeds = if partners.iter().all(|node| *node == task.us) { &anybody } else { partners };
         let config = ChitchatConfig {
-            // The address tells who it is, and every message names every member.
+            // The id is empty because the address identifies the node, and every message names every member.
             chitchat_id: ChitchatId::new("", task.config.incarnation, address_of(task.us)),
             cluster_id: format!("{}/{circle}", task.config.city),
             gossip_interval: GOSSIP_INTERVAL,
@@ -80,7 +82,7 @@ impl Membership {
         match spawn_chitchat(config, vec![], &transport).await {
             Ok(handle) => Some(Self { handle }),
             Err(error) => {
-                // Tried again at the next turn.
+                // Starting is retried in the task's next iteration.
                 tracing::warn!(%circle, %error, "gossip does not start");
                 None
             }
@@ -91,7 +93,7 @@ impl Membership {
         self.handle.termination_watcher().now_or_never().is_none()
     }
 
-    /// Our own facts; chitchat passes on only what changed. The version that they have now.
+    /// Publishes our own facts, and returns their current version. chitchat passes on only what changed.
     pub(super) async fn tell(&self, facts: impl Iterator<Item = (&str, &str)>) -> Version {
         let facts: Vec<_> = facts.collect();
         let tell = |chitchat: &mut Chitchat| {
@@ -107,12 +109,13 @@ impl Membership {
         self.handle.with_chitchat(tell).await
     }
 
-    /// Everyone in this circle, first hand; what is `known` in the same version is taken from there.
+    /// Returns the direct members of this gossip group. Reuses the entries of `known` whose version is
+    /// unchanged.
     pub(super) async fn members(&self, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<NodeId, Seen> {
         self.handle.with_chitchat(|chitchat| first_hand(chitchat, known)).await
     }
 
-    /// As an ambassador: tells the city what we know of our cell.
+    /// Publishes the members of our cell to the city-wide gossip. Only the cell's ambassadors do this.
     pub(super) async fn speak_for(&self, members: &BTreeMap<NodeId, Seen>) {
         let words: BTreeMap<String, String> = members
             .iter()
@@ -135,7 +138,7 @@ impl Membership {
         self.handle.with_chitchat(speak).await;
     }
 
-    /// What the ambassadors tell of all cells.
+    /// What the ambassadors report about all cells.
     pub(super) async fn told(&self, ambassadors: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Seen> {
         let told = |chitchat: &mut Chitchat| {
             let mut members: BTreeMap<NodeId, Seen> = BTreeMap::new();
@@ -182,7 +185,7 @@ fn first_hand(chitchat: &Chitchat, known: &BTreeMap<NodeId, Seen>) -> BTreeMap<N
     newest.into_iter().map(|(node, (id, state))| (node, seen(node, id, state))).collect()
 }
 
-/// Facts as they may be; a peer that tells more is not believed more.
+/// Limits a peer's facts to the allowed size; any excess is ignored.
 pub(super) fn bounded<'a>(facts: impl Iterator<Item = (&'a str, &'a str)>) -> Facts {
     let good = facts.filter(|(key, value)| check_fact(key, value).is_ok());
     good.take(FACTS_MAX).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()

@@ -45,38 +45,43 @@ use crate::{lane::Lane, transport::Transport};
 
 const VERSION: u8 = 4;
 const CITY_WIDE: u8 = 255;
-/// No prefix has so many bits.
+/// Header that marks a message as news (a pushed update) rather than a chitchat exchange. It cannot be
+/// mistaken for a cell's header, because no cell prefix has this many bits.
 const NEWS: [u8; 9] = [254, 0, 0, 0, 0, 0, 0, 0, 0];
 const HEADER_BYTES: usize = 10;
-/// Messages of one cell that wait for chitchat; three partners a round, each with two messages.
+/// Maximum messages of one cell that are queued for chitchat. A round has three partners, each with two
+/// messages.
 const QUEUE_MAX: usize = 256;
 /// chitchat's own limit of a message.
 const MESSAGE_BYTES_MAX: usize = 65_507;
-/// The fastest level that packs single bytes, too: every round makes messages.
+/// The fastest zstd level that also compresses single bytes. Speed matters because every gossip round
+/// produces messages.
 const ZSTD_LEVEL: i32 = 1;
-/// A small city's messages, up to so many bytes, are sent as they are: they are mostly ids. To pack them costs more
-/// than all the rest and saves little.
+/// Messages up to this size, as in a small city, are sent uncompressed. They are mostly ids; compressing them
+/// costs more than all the rest and saves little.
 const SMALL_BYTES: usize = 512;
 const PLAIN: u8 = 0;
 const PACKED: u8 = 1;
-/// What a member may send in its cell, in bytes a second: with packets' headers and heartbeats it stays
-/// below the 1.5 kB/s that a member may send.
+/// A member's send budget in its cell, in bytes a second. With packet headers and heartbeats it stays below
+/// the 1.5 kB/s that a member may send.
 const CELL_BUDGET: u64 = 550;
-/// And in the city-wide cell, of which two in a hundred or so are members and where thousands are told of.
+/// The send budget in the city-wide cell, which has about two in a hundred nodes as members and carries data
+/// about thousands.
 const CITY_WIDE_BUDGET: u64 = 16_000;
-/// What a member may send ahead when it begins, in seconds of the budget: it knows nobody, and everyone
-/// wants to know of it.
+/// Extra send budget for a member that has just started, in seconds of the normal budget. It knows no other
+/// node yet, and all of them need its data.
 const CREDIT_SECONDS: u64 = 60;
-/// By then it knows them: what it has not sent by then is not owed to it any more.
+/// Time after which the unused startup credit expires. By then the member knows the others.
 const CREDIT_LASTS: Duration = Duration::from_secs(30);
-/// Debts beyond this are let off, in seconds of the budget: who told a newcomer everything is not silent
-/// for minutes.
+/// Maximum overdraft of the send budget, in seconds of budget. More is forgiven, so that a member that sent
+/// all its data to a new node is not silent for minutes.
 const DEBT_SECONDS_MAX: u64 = 20;
-/// chitchat would begin several exchanges a round. One does: it goes both ways, so that twice as many know a thing a
-/// round later. Half of a round, which is not always on time.
+/// Minimum pause between exchanges: half a round, because rounds are not always on time. chitchat would start
+/// several exchanges a round, but one suffices: it goes both ways, so the number of nodes that know a fact
+/// doubles each round.
 const EXCHANGE_PAUSE: Duration = Duration::from_secs(1);
 
-/// A circle of gossip.
+/// A group of nodes that gossip with each other: one cell, or the city-wide group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Circle {
     Cell(CellId),
@@ -101,7 +106,7 @@ impl std::fmt::Display for Circle {
     }
 }
 
-/// A unique local prefix (RFC 4193), then the id.
+/// IPv6 unique local prefix (RFC 4193) of the addresses that chitchat sees. The node id follows it.
 const PREFIX: [u16; 4] = [0xfd53, 0x4350, 0, 0];
 const PORT: u16 = 1;
 
@@ -120,7 +125,7 @@ pub(super) fn node_at(address: SocketAddr) -> Option<NodeId> {
 
 type Queue = mpsc::Sender<(SocketAddr, ChitchatMessage)>;
 
-/// Hands what arrives on the gossip lane to the circle that it is for.
+/// Dispatches incoming gossip messages to the gossip group (circle) that they belong to.
 pub(super) struct Router {
     transport: Arc<dyn Transport>,
     news: mpsc::Sender<News>,
@@ -129,7 +134,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// News arrive at the receiver.
+    /// Returns the router, and the receiver at which news arrives.
     pub(super) fn new(transport: Arc<dyn Transport>) -> (Arc<Self>, mpsc::Receiver<News>) {
         let (news, arriving) = mpsc::channel(QUEUE_MAX);
         (Arc::new(Self { transport, news, queues: Mutex::default(), partners: Mutex::default() }), arriving)
@@ -137,7 +142,7 @@ impl Router {
 
     pub(super) fn tell(&self, to: NodeId, news: &News) {
         let bytes = [&[VERSION][..], &NEWS, &news.encode()].concat();
-        // Whoever cannot be reached is told by an exchange later.
+        // A node that is unreachable gets the update in a later exchange.
         let _ = self.transport.send(to, Lane::Gossip, bytes.into());
     }
 
@@ -145,7 +150,7 @@ impl Router {
         self.partners.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// Exchanges of this circle are with these from now on.
+    /// Sets the partners for this circle's exchanges.
     pub(super) fn meet(&self, circle: Circle, partners: Partners) {
         let mut all = self.partners();
         let turn = all.get(&circle).map_or(0, |before| before.turn);
@@ -166,11 +171,12 @@ impl Router {
         let mut unpacker = unpacker();
         while let Some((from, message)) = inbox.recv().await {
             match decode(&message, &mut unpacker) {
-                // Full: lost, and told again by an exchange.
+                // If the queue is full, drop the update; a later gossip round resends it.
                 Some(Arrived::News(news)) => drop(self.news.try_send(news)),
                 Some(Arrived::Exchange(circle, message)) => {
                     let queue = self.queues().get(&circle).cloned();
-                    // Full, or a circle that we are not in (yet): lost, and told again in the next round.
+                    // If the queue is full, or we are not in that circle (yet), drop the message; the next
+                    // round resends it.
                     let _ = queue.map(|queue| queue.try_send((address_of(from), message)));
                 }
                 None => {}
@@ -179,14 +185,15 @@ impl Router {
     }
 }
 
-/// What a message of the gossip lane can be.
+/// The kinds of message on the gossip channel.
 #[derive(Debug, PartialEq)]
 pub(super) enum Arrived {
     News(News),
     Exchange([u8; 9], ChitchatMessage),
 }
 
-/// Made once for all messages: to make one costs more than to pack one.
+/// Creates the compressor. It is reused for all messages, because creating one costs more than compressing a
+/// message.
 fn packer() -> Compressor<'static> {
     Compressor::new(ZSTD_LEVEL).expect("the level exists")
 }
@@ -228,10 +235,10 @@ pub(super) fn decode(bytes: &[u8], unpacker: &mut Decompressor) -> Option<Arrive
     rest.is_empty().then_some(Arrived::Exchange(circle, message))
 }
 
-/// What may be sent, in bytes; below nothing is what was sent ahead of it.
+/// Rate limit for sending, in bytes. The balance is negative after sending more than the rate allows.
 struct Budget {
     bytes_per_s: u64,
-    /// In thousandths of a byte; nothing is saved up.
+    /// The balance in thousandths of a byte. Unused budget does not accumulate.
     balance: i64,
     counted: Instant,
     credit_ends: Instant,
@@ -244,7 +251,7 @@ impl Budget {
         Self { bytes_per_s, balance, counted: now, credit_ends: now + CREDIT_LASTS }
     }
 
-    /// Whether all that was sent is paid for.
+    /// Whether the budget covers everything that was sent so far.
     fn is_balanced(&mut self) -> bool {
         let now = Instant::now();
         let ms = u64::try_from((now - self.counted).as_millis()).unwrap_or(u64::MAX);
@@ -266,10 +273,10 @@ impl Budget {
     }
 }
 
-/// One of so many exchanges is begun with a neighbour that counts as down.
+/// One in this many exchanges is started with a neighbour that counts as down.
 const DOWN_EVERY: usize = 8;
 
-/// With whom exchanges are begun.
+/// The nodes with which exchanges are started.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Partners {
     up: Vec<NodeId>,
@@ -278,8 +285,8 @@ pub(super) struct Partners {
 }
 
 impl Partners {
-    /// Our neighbours in a circle: those that are up in a ring of their own, so that they stay one circle
-    /// however many are down.
+    /// Our neighbours in a circle. Nodes that are up form their own ring, so that they stay connected however
+    /// many are down.
     pub(super) fn new(us: NodeId, ring: &[NodeId], roster: &Roster) -> Self {
         let is_up = |node: &NodeId| roster.members.get(node).copied().unwrap_or(false);
         let mut up = ring::neighbours(us, ring);
@@ -309,7 +316,7 @@ impl Partners {
     }
 }
 
-/// One circle's way to the mesh.
+/// One circle's transport over the mesh.
 pub(super) struct CircleTransport {
     pub(super) router: Arc<Router>,
     pub(super) circle: Circle,
@@ -357,7 +364,7 @@ impl Socket for CircleSocket {
         let Some(node) = node else { return Ok(()) };
         let bytes = encode(self.circle, &message, &mut self.packer);
         self.budget.spend(bytes.len());
-        // Nobody there at the moment is what gossip is made for.
+        // Ignore an unreachable node: gossip is designed to tolerate that.
         let _ = self.router.transport.send(node, Lane::Gossip, bytes);
         Ok(())
     }

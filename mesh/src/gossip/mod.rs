@@ -52,28 +52,30 @@ use crate::transport::Transport;
 
 /// The longest value of a fact, in bytes.
 pub const FACT_VALUE_BYTES_MAX: usize = 256;
-/// The most facts of one node. Every gossip exchange may carry all of a cell: 200 nodes × 16 × 256 B is
-/// 800 KiB at the very worst, some 50 KiB in practice.
+/// Maximum facts of one node. Every gossip exchange may carry all of a cell: 200 nodes × 16 × 256 B is 800
+/// KiB at the very worst, some 50 KiB in practice.
 pub const FACTS_MAX: usize = 16;
 /// The longest key of a fact, in bytes.
 pub const FACT_KEY_BYTES_MAX: usize = 32;
 
 /// How often each circle may begin exchanges, if its budget allows it.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(2);
-/// From one view to the next at least; all that it adds to the second within which news is to be known.
+/// Minimum interval between rebuilds of the view. It is the only delay that views add to an update, which
+/// should spread within a second.
 const VIEW_INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// The same without news: what exchanges bring is not that urgent.
+/// Interval between rebuilds of the view when no pushed update (news) arrives. Updates from regular exchanges
+/// are less urgent.
 const VIEW_INTERVAL_MAX: Duration = GOSSIP_INTERVAL;
 
 /// What gossip knows of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberView {
-    /// chitchat's slow opinion; the verdict is [`crate::observe`]'s.
+    /// chitchat's estimate, which is slow to change. Failure detection uses [`crate::observe`] instead.
     pub alive: bool,
     pub facts: Arc<Facts>,
 }
 
-/// What a node tells of itself, ordered by key.
+/// The facts that a node publishes about itself, ordered by key.
 pub type Facts = BTreeMap<String, String>;
 
 /// What one source knows of a node.
@@ -87,7 +89,7 @@ struct Seen {
 /// Everyone that gossip knows of, this node included.
 pub type View = BTreeMap<NodeId, MemberView>;
 
-/// A fact that is too long, or one too many.
+/// Why a fact was refused: it is too long, or the node has too many facts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FactError {
     #[error("a fact's key has 1 to {FACT_KEY_BYTES_MAX} characters a-z, 0-9 and _")]
@@ -98,15 +100,15 @@ pub enum FactError {
     TooMany,
 }
 
-/// The city's identity for gossip: circles of other cities are not listened to.
+/// The city's identity for gossip. Circles of other cities are ignored.
 #[derive(Debug, Clone)]
 pub struct GossipConfig {
     pub city: CityId,
-    /// Raised by every start of this node; its clock at start will do.
+    /// Must increase with every start of this node; the time at startup suffices.
     pub incarnation: u64,
 }
 
-/// A handle; clones are the same gossip.
+/// A handle to this node's gossip. Clones share the same instance.
 #[derive(Clone)]
 pub struct Gossip {
     shared: Arc<Shared>,
@@ -120,7 +122,8 @@ struct Shared {
 }
 
 impl Gossip {
-    /// Begins to gossip. `roster` is what the state says; circles follow it.
+    /// Starts gossiping. `roster` is the member list from the state; the node joins and leaves gossip groups
+    /// as it changes.
     pub fn start(
         config: GossipConfig,
         transport: Arc<dyn Transport>,
@@ -153,8 +156,8 @@ impl Gossip {
         Self { shared }
     }
 
-    /// Tells a fact about this node at once; an equal value is told once. For what seldom changes: a few
-    /// in a row are told at once, more of them when the cell can bear it.
+    /// Publishes a fact about this node immediately; an unchanged value is published only once. Meant for
+    /// facts that seldom change: a few in a row go out immediately, and more as the cell's budget allows.
     pub fn set_fact(&self, key: &str, value: impl Into<String>) -> Result<(), FactError> {
         if self.set(key, value.into())? {
             self.shared.facts_changed.notify_one();
@@ -162,12 +165,12 @@ impl Gossip {
         Ok(())
     }
 
-    /// As [`Gossip::set_fact`], for what changes all the time: told along with the next exchanges.
+    /// Like [`Gossip::set_fact`], for values that change all the time. They are sent with the next exchanges.
     pub fn set_gauge(&self, key: &str, value: impl Into<String>) -> Result<(), FactError> {
         self.set(key, value.into()).map(drop)
     }
 
-    /// Whether it changed.
+    /// Sets a fact, and returns whether it changed.
     fn set(&self, key: &str, value: String) -> Result<bool, FactError> {
         check_fact(key, &value)?;
         let mut facts = self.shared.facts();
@@ -182,7 +185,7 @@ impl Gossip {
         self.shared.view.subscribe()
     }
 
-    /// Leaves all circles. Others will hold this node dead after a while.
+    /// Leaves all circles. Other nodes will consider this one dead after a while.
     pub async fn shutdown(&self) {
         self.shared.cancel.cancel();
     }
@@ -205,14 +208,14 @@ fn check_fact(key: &str, value: &str) -> Result<(), FactError> {
     Ok(())
 }
 
-/// Where we stand in a roster: what follows from it and costs too much to find out at every turn.
+/// This node's cell and roles in a roster, cached because they are too costly to derive in every iteration.
 struct RosterPosition {
     roster: Arc<Roster>,
     cell: CellId,
-    /// For our cell, to the city.
+    /// Whether this node is an ambassador, which represents its cell in the city-wide gossip.
     speaks: bool,
     corresponds: bool,
-    /// Of the city, if we correspond with them.
+    /// The members of the city-wide gossip group, if this node takes part in it.
     correspondents: Vec<NodeId>,
     ambassadors: BTreeSet<NodeId>,
 }
@@ -230,7 +233,7 @@ impl RosterPosition {
         Self { roster, cell, speaks, corresponds, correspondents, ambassadors }
     }
 
-    /// Everyone in a circle.
+    /// Lists all nodes of a circle.
     fn ring(&self, circle: Circle) -> Vec<NodeId> {
         match circle {
             Circle::Cell(cell) => self.roster.members_of(cell).collect(),
@@ -239,7 +242,7 @@ impl RosterPosition {
     }
 }
 
-/// Owns the circles and keeps them as the roster wants them.
+/// The task that runs this node's gossip groups (circles), and updates them when the roster changes.
 struct Task {
     us: NodeId,
     config: GossipConfig,
@@ -249,13 +252,13 @@ struct Task {
     shared: Arc<Shared>,
     circles: BTreeMap<Circle, Membership>,
     place: RosterPosition,
-    /// Something that the view shows changed since it was made.
+    /// Something in the view has changed since it was built.
     has_changed: bool,
-    /// Our cell as chitchat had it last.
+    /// The members of our cell, as last read from chitchat.
     cell: BTreeMap<NodeId, Seen>,
     latest: Latest,
     allowance: Allowance,
-    /// A fact changed and was not told as news yet.
+    /// One of our facts has changed and has not been pushed to the other nodes yet.
     is_news: bool,
 }
 
@@ -305,7 +308,8 @@ impl Task {
         }
     }
 
-    /// To those after us, if we have not heard it this way yet and it is about a member.
+    /// Forwards a pushed update to our children in the broadcast tree, if it is about a member and has not
+    /// arrived by this route before.
     fn pass_on(&mut self, news: &News) {
         if news.node == self.us || !self.place.roster.members.contains_key(&news.node) {
             return;
@@ -325,7 +329,7 @@ impl Task {
         }
     }
 
-    /// The roster changed: exchanges are with other partners.
+    /// Updates the exchange partners after the roster has changed.
     fn meet(&self) {
         for circle in self.circles.keys() {
             let partners = Partners::new(self.us, &self.place.ring(*circle), &self.place.roster);
@@ -333,7 +337,7 @@ impl Task {
         }
     }
 
-    /// Enters and leaves circles as the roster says; what stopped is restarted.
+    /// Joins and leaves circles according to the roster, and restarts any that have stopped.
     async fn take_part(&mut self) {
         let mut wanted = BTreeSet::from([Circle::Cell(self.place.cell)]);
         wanted.extend(self.place.corresponds.then_some(Circle::CityWide));
@@ -386,7 +390,7 @@ impl Task {
         };
         let mut view: View = members.into_iter().map(newest).collect();
         for (node, facts) in self.latest.all() {
-            // Of whom only news came so far: it lived a moment ago.
+            // chitchat does not know this node yet, but it has just pushed an update, so count it as alive.
             view.entry(node).or_insert_with(|| MemberView { alive: true, facts: facts.clone() });
         }
         view.retain(|node, _| *node == self.us || roster.members.contains_key(node));

@@ -20,22 +20,22 @@ use tokio::time::Instant;
 
 use super::{Facts, cell::Roster, ring};
 
-/// News of one member that may follow each other at once: a start, and a few changes of an operator's.
+/// Number of updates that a member may push in a burst: enough for a start, and a few changes by an operator.
 const BURST: u32 = 4;
-/// Each member of the cell adds this to the time between two pieces of news of one member, so that the
-/// cell has one a second at most; a piece costs every member two messages.
+/// The minimum interval between a member's pushed updates is this times the cell's size. The whole cell thus
+/// pushes at most one a second; each costs every member two messages.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_secs(1);
 
-/// Which way news travel.
+/// The direction in which news travels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Way {
     Up,
     Down,
-    /// From an ambassador to a voter, and no further.
+    /// From a cell's ambassador to a voter, which does not forward it.
     Abroad,
 }
 
-/// All facts of a member at one of its versions.
+/// An update that is pushed without waiting for a gossip exchange: all facts of one member, at one version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct News {
     pub(super) way: Way,
@@ -44,11 +44,11 @@ pub(super) struct News {
     pub(super) facts: BTreeMap<String, String>,
 }
 
-/// Orders what is known of one member.
+/// The version of a member's facts, used to decide which copy is newer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Version {
     pub(super) incarnation: u64,
-    /// chitchat's: it grows with every change of a fact.
+    /// chitchat's version number, which grows with every change of a fact.
     pub(super) number: u64,
 }
 
@@ -61,7 +61,7 @@ impl News {
         scp_codec::from_payload(bytes).ok()
     }
 
-    /// Whom `us` passes it on to.
+    /// The nodes to which `us` forwards the news.
     pub(super) fn next(&self, us: NodeId, roster: &Roster) -> Vec<NodeId> {
         let cell = roster.cell_of(self.node);
         let mut order: Vec<NodeId> = roster.members_of(cell).collect();
@@ -79,14 +79,14 @@ impl News {
             if roster.members.get(&node).copied().unwrap_or(false) {
                 next.push(node);
             } else {
-                // Nobody is there to pass it on.
+                // No node at this rank can forward the news, so take over its children.
                 ranks.extend(ring::children(rank, order.len()));
             }
         }
         next
     }
 
-    /// The voters that an ambassador tells.
+    /// The voters that an ambassador notifies.
     pub(super) fn abroad(&self, us: NodeId, roster: &Roster) -> Vec<NodeId> {
         let cell = roster.cell_of(self.node);
         if !roster.ambassadors(cell).contains(&us) {
@@ -96,16 +96,16 @@ impl News {
     }
 }
 
-/// The latest news of each member, until chitchat knows as much.
+/// The latest pushed update of each member, kept until chitchat has caught up with it.
 #[derive(Debug, Default)]
 pub(super) struct Latest {
     news: BTreeMap<NodeId, (Version, Arc<Facts>)>,
-    /// The last version that came each way: it is passed on once.
+    /// The last version that arrived by each route, so that an update is forwarded only once.
     passed: BTreeMap<(NodeId, Way), Version>,
 }
 
 impl Latest {
-    /// Whether this came this way for the first time.
+    /// Records an update, and returns whether it arrived by this route for the first time.
     pub(super) fn take(&mut self, news: &News) -> bool {
         let passed = self.passed.entry((news.node, news.way)).or_default();
         if *passed >= news.version {
@@ -119,7 +119,7 @@ impl Latest {
         true
     }
 
-    /// Facts newer than this version.
+    /// Returns the node's facts if they are newer than the version `than`.
     pub(super) fn newer(&self, node: NodeId, than: Version) -> Option<&Arc<Facts>> {
         self.news.get(&node).filter(|(version, _)| *version > than).map(|(_, facts)| facts)
     }
@@ -128,14 +128,14 @@ impl Latest {
         self.news.iter().map(|(node, (_, facts))| (*node, facts))
     }
 
-    /// Forgets who is no member.
+    /// Forgets the nodes that are no longer members.
     pub(super) fn keep(&mut self, roster: &Roster) {
         self.news.retain(|node, _| roster.members.contains_key(node));
         self.passed.retain(|(node, _), _| roster.members.contains_key(node));
     }
 }
 
-/// How many pieces of news this member may still tell.
+/// Rate limit for the updates (news) that this member pushes.
 #[derive(Debug)]
 pub(super) struct Allowance {
     left: u32,
@@ -147,7 +147,7 @@ impl Allowance {
         Self { left: BURST, counted: Instant::now() }
     }
 
-    /// Takes one, if there is one.
+    /// Returns whether an update may be pushed now, and counts it if so.
     pub(super) fn take(&mut self, members: usize) -> bool {
         let interval = INTERVAL_PER_MEMBER * u32::try_from(members.max(1)).unwrap_or(u32::MAX);
         while self.left < BURST && self.counted.elapsed() >= interval {

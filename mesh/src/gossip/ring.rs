@@ -7,7 +7,7 @@
 
 use scp_model::NodeId;
 
-/// All at distances of powers of two, the farthest first.
+/// Returns the nodes whose distance from `us` on the ring is a power of two, the farthest first.
 pub(super) fn neighbours(us: NodeId, ring: &[NodeId]) -> Vec<NodeId> {
     let Some(ours) = ring.iter().position(|node| *node == us) else { return Vec::new() };
     let mut neighbours = Vec::new();
@@ -22,8 +22,8 @@ pub(super) fn neighbours(us: NodeId, ring: &[NodeId]) -> Vec<NodeId> {
     neighbours
 }
 
-/// Whom the member at this distance from where a message began passes it on to: as distances. Everyone has one
-/// parent: its own distance without the lowest bit.
+/// Returns the children of `rank` in the broadcast tree. A rank is a member's distance from the message's
+/// origin; its parent is the same rank with the lowest set bit cleared.
 pub(super) fn children(rank: usize, members: usize) -> Vec<usize> {
     let below = if rank == 0 { members } else { 1 << rank.trailing_zeros() };
     steps(below).map(|step| rank + step).filter(|rank| *rank < members).collect()

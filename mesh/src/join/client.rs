@@ -27,12 +27,12 @@ use crate::{
     wire,
 };
 
-/// A server that does not answer within this is not there, or cut off.
+/// Connect timeout. A server that takes longer is down, or cut off.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// What QUIC's packets have at most on an Ethernet of 1500 bytes, with IPv6.
+/// Maximum size of a QUIC packet on an Ethernet of 1500 bytes, with IPv6.
 const ETHERNET_BYTES: u16 = 1_452;
 const EXAMINE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The city has to agree on the new member; an election may be in progress.
+/// Join timeout. The city has to commit the new member, and an election may be in progress.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a join needs.
@@ -46,12 +46,12 @@ pub struct JoinConfig {
     pub clock: Arc<dyn Clock>,
 }
 
-/// What came of it. The caller stores the identity, then starts its mesh.
+/// The result of a join. The caller stores the identity, then starts its mesh.
 #[derive(Debug)]
 pub struct Joined {
     pub identity: Identity,
     pub reply: JoinReply,
-    /// What the network check noticed and that did not stand in the way.
+    /// Non-fatal findings of the network check.
     pub warnings: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ pub async fn join(config: JoinConfig) -> Result<Joined, JoinError> {
         Err(error) => Err(error),
     };
     endpoint.close(CloseCode::Goodbye.number().into(), b"the join is over");
-    // The goodbye is a courtesy: the city's side ends the session anyway.
+    // Wait only briefly for the close to arrive: the city ends the session by itself anyway.
     let _ = timeout(Duration::from_millis(200), endpoint.wait_idle()).await;
     joined
 }
@@ -78,7 +78,7 @@ fn client_endpoint(address: SocketAddr) -> Result<quinn::Endpoint, JoinError> {
         .map_err(|error| JoinError::Socket { why: error.to_string() })
 }
 
-/// A stranger's papers: its own key, signed by itself.
+/// The credentials of a node that is not a member yet: its own key, self-signed.
 pub(crate) fn stranger_config(
     key: &NodeKey,
     now: Timestamp,
@@ -95,13 +95,14 @@ pub(crate) fn stranger_config(
     let chain = vec![certificate.der().clone()];
     let tls = tls::client(chain, key.to_tls(), alpn).map_err(|error| error.to_string())?;
     let mut client = quinn::ClientConfig::new(Arc::new(tls));
-    // The check of the path is for Ethernet's usual size, and does not wait until larger ones were tried.
+    // When joining, try only Ethernet's usual packet size, so that the path check need not wait for larger
+    // sizes to be tried.
     let datagram_bytes_max = if alpn == tls::ALPN_JOIN { ETHERNET_BYTES } else { DATAGRAM_BYTES_MAX };
     client.transport_config(Arc::new(transport_config(datagram_bytes_max)));
     Ok(client)
 }
 
-/// A connection to a city that proved to be the token's.
+/// A connection to a city that has proved to be the one that issued the join token.
 struct Session<'a> {
     config: &'a JoinConfig,
     connection: quinn::Connection,
@@ -152,7 +153,7 @@ impl<'a> Session<'a> {
         Ok(Joined { identity, reply, warnings })
     }
 
-    /// Asks whether we may join at all, and compares clocks: half of the way there and back is ours.
+    /// Asks whether we may join at all, and compares clocks, allowing for half of the round trip.
     async fn examine(&self) -> Result<SocketAddr, JoinError> {
         let ask = Ask::Examine {
             protocol: self.config.profile.protocol,
@@ -171,7 +172,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Outer error: no answer, and why.
+    /// The outer error means that there was no response, and says why.
     async fn ask(&self, ask: &Ask, within: Duration) -> Result<Result<Say, JoinRefusal>, String> {
         let asking = async {
             let frame = scp_codec::encode(wire::VERSION, ask).map_err(|error| error.to_string())?;
@@ -207,8 +208,8 @@ impl<'a> Session<'a> {
     }
 }
 
-/// The server's chain must hold the authority that the token names, and be issued by it. The time is not
-/// judged here: this server's clock may be off, which is found and told a moment later.
+/// The server's chain must contain the CA that the token names, and be issued by it. Validity times are not
+/// checked here: this server's clock may be off, which is detected and reported a moment later.
 fn check_city(chain: &[CertificateDer<'static>], config: &JoinConfig) -> Result<(), JoinError> {
     let expected = config.token.authority;
     let foreign = |found| JoinError::ForeignCity { address: config.address, expected, found };

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::CLOCK_SKEW_MS_MAX;
 use crate::{identity::IdentityError, token::TokenError};
 
-/// The city says no. Nothing was changed, and the token can be used again unless it says otherwise.
+/// The city refuses the join. Nothing was changed, and the token can be used again unless the refusal says
+/// otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum JoinRefusal {
     #[error("the city does not know this join token; it was revoked, or its secret is wrong")]
@@ -28,12 +29,12 @@ pub enum JoinRefusal {
     ProtocolTooFar { node: u32, city: u32 },
     #[error("{field}: {why}")]
     Invalid { field: String, why: String },
-    /// The node that was asked cannot have the join decided at the moment.
+    /// The contacted node cannot get a decision on the join at the moment.
     #[error("the city cannot decide at the moment: {why}")]
     Unavailable { why: String },
     #[error("{why}")]
     Other { why: String },
-    /// The request is recorded; the server has received nothing of the city.
+    /// The request is recorded and awaits approval. The server has received no data from the city.
     #[error("an operator invited this server ({name}, id {node}), so an administrator has to approve it")]
     ApprovalNeeded { name: String, node: NodeId },
 }
@@ -73,7 +74,7 @@ impl From<Rejection> for JoinRefusal {
 }
 
 impl JoinRefusal {
-    /// Who can do what about it; ends in the exact command where there is one.
+    /// The remedy, and who can apply it. Ends with the exact command if there is one.
     pub fn remedy(&self) -> String {
         match self {
             Self::TokenUnknown | Self::TokenExpired | Self::TokenUsed => {
@@ -137,7 +138,7 @@ pub enum JoinError {
     NotReached {
         address: SocketAddr,
         city: SocketAddr,
-        /// From where it heard this server.
+        /// The address from which the city saw this server's packets come.
         seen_at: IpAddr,
     },
     #[error("this server cannot join: {0}")]
@@ -147,7 +148,7 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// Stable word for scripts and problem details.
+    /// A stable code for scripts and problem details.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Token(_) => "token_malformed",
@@ -163,7 +164,7 @@ impl JoinError {
         }
     }
 
-    /// Who can do what about it.
+    /// The remedy, and who can apply it.
     pub fn remedy(&self) -> String {
         match self {
             Self::Token(_) => {
@@ -206,7 +207,7 @@ impl JoinError {
 }
 
 impl JoinRefusal {
-    /// Stable word for scripts and problem details.
+    /// A stable code for scripts and problem details.
     pub fn code(&self) -> &'static str {
         match self {
             Self::TokenUnknown => "token_unknown",

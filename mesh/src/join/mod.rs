@@ -38,22 +38,23 @@ pub use self::{
 /// The most that the clocks of a joining server and the city may differ, in milliseconds.
 pub const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 
-/// Someone who is no member; what the handshake proved of them. Can be passed on to the leader.
+/// A peer that is not a member yet, with what the TLS handshake proved about it. Can be forwarded to the
+/// leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stranger {
-    /// The stranger has its private half.
+    /// The joining server has proved that it has the private key.
     pub public_key: PublicKey,
     pub address: SocketAddr,
 }
 
 impl Stranger {
-    /// The id that it will have as a member.
+    /// The id that the peer will have as a member.
     pub fn node(&self) -> NodeId {
         crate::certificate::node_id(&self.public_key)
     }
 }
 
-/// Asks to become a member.
+/// A request to become a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     pub token: JoinTokenId,
@@ -72,7 +73,7 @@ pub struct Peer {
     pub is_voter: bool,
 }
 
-/// The new member's papers.
+/// The new member's credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinReply {
     pub city: CityId,

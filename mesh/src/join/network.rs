@@ -6,23 +6,25 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{JoinError, server::CHECK_DATAGRAM};
 
-/// Packets sent. Enough to tell a cable that loses every tenth from one that is sound.
+/// Number of test packets: enough to tell a cable that loses every tenth packet from a sound one.
 const PACKETS: u32 = 20;
-/// Fits into the 1200 bytes that every QUIC connection begins with. Each side finds out by itself that larger packets pass,
-/// the city often later than the newcomer, and until then it cannot send a larger one back.
+/// Size of a test packet. It fits in the 1200 bytes that every QUIC connection starts with. The city may
+/// discover a larger path MTU later than the joining server, and could not echo a larger packet until then.
 const PACKET_BYTES: usize = 1_100;
-/// Between two packets, so that no queue overflows because of the check itself.
+/// Pause between two packets, so that the check itself overflows no queue.
 const PACE: Duration = Duration::from_millis(5);
-/// After the last packet; ten times the longest path inside a country.
+/// How long to wait for echoes after the last packet: ten times the longest delay inside a country.
 const LAST_ECHO: Duration = Duration::from_secs(1);
-/// More than a quarter lost: heartbeats would get lost three in a row every minute.
+/// Maximum lost test packets. With more than a quarter lost, three consecutive heartbeats would be lost every
+/// minute.
 const LOST_MAX: u32 = PACKETS / 4;
-/// QUIC packets on an Ethernet of 1500 bytes reach 1452; a path below this carries tunnels of its own.
+/// A path with a smaller packet size probably runs through a tunnel. On an Ethernet of 1500 bytes, QUIC
+/// packets reach 1452.
 const DATAGRAM_BYTES_EXPECTED: usize = 1_380;
 /// How long path MTU discovery may take.
 const MTU_DISCOVERY: Duration = Duration::from_millis(500);
 
-/// Sends padded packets that the city sends back. Gives warnings; refuses a path that loses too many.
+/// Sends padded packets that the city echoes. Returns warnings, and refuses a path that loses too many.
 pub(super) async fn check(
     connection: &quinn::Connection,
     address: SocketAddr,
@@ -32,7 +34,8 @@ pub(super) async fn check(
     };
     let mut lost = lost_in_a_round(connection, size).await;
     if lost > LOST_MAX {
-        // A card without segmentation offload drops the first batch of packets that it is given: that is how QUIC finds out.
+        // Try once more: a NIC without segmentation offload drops the first batch of packets, which is how
+        // QUIC detects that.
         lost = lost_in_a_round(connection, size).await;
     }
     if lost > LOST_MAX {
@@ -64,7 +67,7 @@ async fn lost_in_a_round(connection: &quinn::Connection, size: usize) -> u32 {
     PACKETS - echoes(connection, sending).await
 }
 
-/// Different packets that came back in time.
+/// The number of distinct packets that came back in time.
 async fn echoes(connection: &quinn::Connection, sending: impl Future<Output = Instant>) -> u32 {
     let mut seen = std::collections::BTreeSet::new();
     tokio::pin!(sending);

@@ -12,21 +12,23 @@ use super::JoinError;
 
 const TRIES: usize = 5;
 const ANSWER_WITHIN: Duration = Duration::from_millis(400);
-/// The least that a server has to answer.
+/// The smallest packet that a QUIC server has to answer.
 const PACKET_BYTES: usize = 1_200;
-/// Such versions are reserved for this purpose.
+/// A reserved QUIC version, which makes any server reply with its list of supported versions.
 const NO_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
-/// A long header: its form and its version, then two connection ids of eight bytes, each behind its length.
+/// A long header consists of its form and its version, then two connection ids of eight bytes, each prefixed
+/// with its length.
 const LONG_HEADER: u8 = 0xc0;
 const ID: [u8; 9] = [8, b's', b'c', b'p', b'-', b'j', b'o', b'i', b'n'];
 
-/// `seen_at`: where the city sees this server, whatever address it advertises.
+/// `seen_at` is where the city sees this server, whatever address it advertises.
 pub(super) async fn check(
     city: SocketAddr,
     advertised: SocketAddr,
     seen_at: SocketAddr,
 ) -> Result<(), JoinError> {
-    // An error means that no interface here has the address: somebody forwards it.
+    // Let the check pass on an error, which means that no local interface has the address: it is forwarded to
+    // this server.
     if city.is_ipv4() == advertised.is_ipv4() && is_answered(advertised, city).await.unwrap_or(true) {
         return Ok(());
     }
@@ -41,7 +43,7 @@ async fn is_answered(from: SocketAddr, city: SocketAddr) -> io::Result<bool> {
         socket.send_to(&packet, city).await?;
         let mut answer = [0; PACKET_BYTES];
         let heard = timeout(ANSWER_WITHIN, socket.recv_from(&mut answer)).await;
-        // The list of versions that there are stands behind version 0.
+        // A version negotiation packet has version 0, followed by the supported versions.
         if matches!(heard, Ok(Ok((bytes, by))) if by == city && bytes > 5 && answer[1..5] == [0; 4]) {
             return Ok(true);
         }

@@ -15,7 +15,8 @@ use crate::{
     wire::{self, WireError},
 };
 
-/// A join takes seconds; who lingers makes room.
+/// Maximum duration of a join session. A join takes seconds, so a peer that stays longer is disconnected to
+/// make room for others.
 const SESSION_MAX: Duration = Duration::from_secs(60);
 
 /// First byte of a network check's datagram.
@@ -23,7 +24,7 @@ pub(super) const CHECK_DATAGRAM: u8 = Lane::Join.code();
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Ask {
-    /// Changes nothing: may this server join at all?
+    /// Asks whether this server may join at all. Changes nothing.
     Examine {
         protocol: u32,
         mesh_address: SocketAddr,
@@ -37,7 +38,7 @@ pub(super) enum Say {
     Joined(Box<JoinReply>),
 }
 
-/// Serves a stranger until it goes, or its time is over.
+/// Serves an unauthenticated peer until it disconnects, or its time is up.
 pub(crate) async fn serve(shared: &Arc<Shared>, connection: &quinn::Connection) {
     let chain = peer_chain(connection).unwrap_or_default();
     let Some(Ok(facts)) = chain.first().map(|leaf| Certificate::parse(leaf)) else { return };
@@ -58,7 +59,7 @@ async fn echo(connection: &quinn::Connection) {
     }
 }
 
-/// One ask at a time: a stranger has no use for more.
+/// Serves one request at a time: an unauthenticated peer needs no more.
 async fn asks(shared: &Arc<Shared>, connection: &quinn::Connection, stranger: Stranger) {
     while let Ok((mut send, mut receive)) = connection.accept_bi().await {
         let answer = match read(&mut receive).await {
@@ -102,7 +103,7 @@ pub(super) fn protocols(node: u32) -> Result<(), JoinRefusal> {
     Err(JoinRefusal::ProtocolTooFar { node, city: PROTOCOL })
 }
 
-/// Both in milliseconds since 1970.
+/// Compares two clocks, both in milliseconds since 1970.
 pub(super) fn clocks(node: Timestamp, city: Timestamp) -> Result<(), JoinRefusal> {
     let skew_ms = node.0.abs_diff(city.0);
     if skew_ms <= CLOCK_SKEW_MS_MAX {

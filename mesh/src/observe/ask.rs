@@ -19,19 +19,21 @@ use crate::{
     wire::VERSION,
 };
 
-/// The most subjects of one question.
+/// Maximum number of subjects in one request.
 pub const SUBJECTS_MAX: usize = 1_000;
 
-/// So long the others may still answer when nothing depends on it any more: evidence is better whole.
+/// Extra time for the remaining observers to respond after the verdict is settled, so that the recorded
+/// evidence is more complete.
 const LAST_CALL: Duration = Duration::from_millis(20);
 
-/// How long has each of these been silent? (Probe lane, leader to observer.)
+/// Asks how long each of these nodes has been silent (probe channel, leader to observer).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SilenceAsk {
     pub subjects: Vec<NodeId>,
 }
 
-/// In the order asked. `None`: this observer does not watch it, or was itself late and does not judge.
+/// How long each requested node has been silent, in the order of the request. `None` means that this observer
+/// does not watch the node, or was itself stalled and abstains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SilenceReport {
     pub silences_ms: Vec<Option<u64>>,
@@ -51,14 +53,15 @@ impl Observer {
         report.map(Bytes::from).map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
     }
 
-    /// Asks the subject's observers but ourselves, all at once. Those that have not answered in time, or soon
-    /// after the others agree, report `None`.
+    /// Queries all of the subject's observers except ourselves, concurrently. Those that have not responded
+    /// in time, or soon after the others agree, report `None`.
     pub async fn ask(&self, subject: NodeId, timeout: Duration) -> Vec<(NodeId, Option<u64>)> {
         let watchlist = self.shared.watchlist.borrow().clone();
         let us = self.shared.transport.node();
         let observers = observers_of(subject, &watchlist.seats).into_iter().filter(|node| *node != us);
         let mut evidence: Vec<_> = observers.map(|observer| (observer, None)).collect();
-        // Who owes us an answer for longer than that would give none now.
+        // Skip observers that have been silent for longer than the timeout, because they would not respond
+        // now either.
         let is_there =
             |node: NodeId| self.silence(node).is_none_or(|silence| u128::from(silence) < timeout.as_millis());
         let there = evidence.iter().enumerate().filter(|(_, (observer, _))| is_there(*observer));
@@ -90,7 +93,7 @@ impl Observer {
     }
 }
 
-/// Whether those of the `asked` that have not answered could change nothing any more.
+/// Whether the outstanding responses of the `asked` observers could no longer change the verdict.
 fn is_settled(evidence: &[(NodeId, Option<u64>)], asked: usize) -> bool {
     let answers = evidence.iter().filter_map(|(_, silence)| *silence);
     let (silent, heard): (Vec<u64>, Vec<u64>) = answers.partition(|silence| *silence >= SILENCE_MS_MIN);

@@ -14,11 +14,11 @@ use scp_model::{Name, NodeId};
 
 use crate::gossip::cell::{CELL_MEMBERS_MAX, CellId, mix};
 
-/// Observers of a node in a small city.
+/// Number of observers of a node in a small city.
 pub const OBSERVERS_SMALL: usize = 3;
-/// Observers of a node in a city of [`LARGE_CITY`] nodes or more.
+/// Number of observers of a node in a city of [`LARGE_CITY`] nodes or more.
 pub const OBSERVERS_LARGE: usize = 5;
-/// As with voters: from here on five are better than three.
+/// City size from which five observers are better than three, as with voters.
 pub const LARGE_CITY: usize = 7;
 
 /// A node and its failure domain.
@@ -26,11 +26,11 @@ pub const LARGE_CITY: usize = 7;
 pub struct Seat {
     pub node: NodeId,
     pub zone: Name,
-    /// Whether the state holds it to be up: who is down observes nobody.
+    /// Whether the state considers the node up. A node that is down observes no other.
     pub is_up: bool,
 }
 
-/// Those of the subject's cell; the whole city as long as it is one cell.
+/// The seats in the subject's cell, which is the entire city as long as there is one cell.
 pub fn neighbours(subject: NodeId, seats: &[Seat]) -> Vec<&Seat> {
     let mut cell: Vec<&Seat> = seats.iter().collect();
     for bits in 1..=u64::BITS as u8 {
@@ -48,12 +48,12 @@ pub fn observers_of(subject: NodeId, seats: &[Seat]) -> Vec<NodeId> {
     observers_among(subject, &neighbours(subject, seats))
 }
 
-/// As [`observers_of`], for who has the subject's cell at hand.
+/// Like [`observers_of`], for a caller that already has the subject's cell.
 pub(super) fn observers_among(subject: NodeId, seats: &[&Seat]) -> Vec<NodeId> {
     let count = if seats.len() >= LARGE_CITY { OBSERVERS_LARGE } else { OBSERVERS_SMALL };
     let own_zone = seats.iter().find(|seat| seat.node == subject).map(|seat| &seat.zone);
-    // Nobody beyond the first `count` of a zone can be chosen, so no more of them are kept: one pass over
-    // the city, not a sort of it.
+    // Only the first `count` nodes of a zone can be chosen, so keep no more. This takes one pass over the
+    // city instead of a sort.
     let mut zones: BTreeMap<&Name, Vec<(u64, NodeId)>> = BTreeMap::new();
     for seat in seats.iter().copied().filter(|seat| seat.is_up && seat.node != subject) {
         let first = zones.entry(&seat.zone).or_default();
@@ -73,9 +73,9 @@ pub(super) fn observers_among(subject: NodeId, seats: &[&Seat]) -> Vec<NodeId> {
     ranked.into_iter().take(count).map(|(_, _, (_, node))| node).collect()
 }
 
-/// The observers in the order in which they are told: who stays keeps its turn, who is new comes last. Dealt
-/// again at each change, the first of them would be told again and again in a city that changes all the time,
-/// and the others never.
+/// Orders the observers for round-robin heartbeats: existing ones keep their position, and new ones come
+/// last. If the order were rebuilt at each change, a constantly changing city would send heartbeats only to
+/// the first observer.
 pub(super) fn in_turn(before: &[NodeId], observers: Vec<NodeId>) -> Vec<NodeId> {
     let (stay, new): (Vec<_>, Vec<_>) = observers.into_iter().partition(|node| before.contains(node));
     before.iter().copied().filter(|node| stay.contains(node)).chain(new).collect()

@@ -14,24 +14,25 @@ use scp_model::NodeId;
 
 use super::TICK_MS;
 
-/// A tick later than this is our own stall. Below it, scheduling noise of a busy machine would slow every
-/// verdict down.
+/// A tick that is later than this means that our own process stalled. A lower threshold would count the
+/// scheduling noise of a busy machine, and slow down every verdict.
 pub(super) const LATE_MS: u64 = 200;
 
-/// A heartbeat that is late by this much is asked for: far above what a network and a busy machine add.
+/// A heartbeat that is late by this much triggers a probe. It is far above the delay that a network and a
+/// busy machine add.
 pub(super) const GRACE_MS: u64 = 100;
 
-/// Who was never heard since the watch began is not called silent before this: those that watched it
-/// before know better.
+/// A newly watched node from which nothing has arrived yet counts as silent only after this time. Until then,
+/// its previous observers have better information.
 const ACQUAINTANCE_MS: u64 = 2_000;
 
-/// Whoever has been late for longer than this is asked, and told of, once a second only: it is dead to
-/// us alone, or nobody can do anything about it.
+/// A node that has been late for longer than this is probed and reported only once a second. By then, either
+/// only this node cannot reach it, or nothing can be done about it.
 pub(super) const INSISTING_MS: u64 = 5_000;
-/// In ticks.
+/// The one-second interval for such nodes, in ticks.
 const RELAXED: u64 = 1_000 / TICK_MS;
 
-/// Our own loop's time.
+/// Tracks the ticks of our own loop, to detect when this process stalls.
 #[derive(Debug)]
 pub(super) struct OwnTime {
     last_tick: u64,
@@ -43,7 +44,7 @@ impl OwnTime {
         Self { last_tick: now, ticks: 0 }
     }
 
-    /// Our loop turns; called every [`TICK_MS`]. A gap between two calls was our own: what was lost.
+    /// Called every [`TICK_MS`]. Returns the time lost in a gap between two calls, which was our own stall.
     pub(super) fn tick(&mut self, now: u64) -> u64 {
         let lost = self.lateness(now);
         (self.last_tick, self.ticks) = (now, self.ticks + 1);
@@ -56,7 +57,7 @@ impl OwnTime {
         if behind > LATE_MS { behind } else { 0 }
     }
 
-    /// Whether something that has lasted so long is due at this tick.
+    /// Whether to probe or report, at this tick, a node that has been late for `lasted_ms`.
     pub(super) fn is_turn(&self, lasted_ms: u64) -> bool {
         lasted_ms <= INSISTING_MS || self.ticks.is_multiple_of(RELAXED)
     }
@@ -64,16 +65,17 @@ impl OwnTime {
 
 #[derive(Debug, Clone, Copy)]
 struct Heard {
-    /// Silence counts from here: the last word, or the beginning of the watch, less lost time.
+    /// When the silence began: at the last message, or the start of the watch. Time for which we were stalled
+    /// is excluded.
     since: u64,
-    /// It speaks to us this often.
+    /// The interval at which the node sends to us.
     interval: u64,
     spoke: bool,
-    /// Since when it has owed us an answer, less lost time.
+    /// When the oldest unanswered probe was sent. Time for which we were stalled is excluded.
     asked: Option<u64>,
 }
 
-/// Whom an observer has to ask, and whom to tell of.
+/// The nodes that an observer has to probe, and those that it has to report.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Late {
     pub(super) ask: Vec<NodeId>,
@@ -86,7 +88,7 @@ pub(super) struct Hearing {
 }
 
 impl Hearing {
-    /// Watches exactly these from now on, each of which speaks to us so often.
+    /// Watches exactly these nodes from now on, each with its heartbeat interval.
     pub(super) fn watch(&mut self, subjects: &BTreeMap<NodeId, u64>, now: u64) {
         self.watched.retain(|node, _| subjects.contains_key(node));
         for (node, interval) in subjects {
@@ -95,14 +97,14 @@ impl Hearing {
         }
     }
 
-    /// A word of it came in.
+    /// Records a message from the node.
     pub(super) fn heard(&mut self, node: NodeId, now: u64) {
         if let Some(heard) = self.watched.get_mut(&node) {
             *heard = Heard { since: now.max(heard.since), spoke: true, asked: None, ..*heard };
         }
     }
 
-    /// Our loop turned, after it lost so much time.
+    /// Handles a tick of our loop, which was stalled for `lost` milliseconds.
     pub(super) fn tick(&mut self, own: &OwnTime, now: u64, lost: u64) -> Late {
         let mut late = Late::default();
         for (node, heard) in &mut self.watched {
@@ -121,12 +123,12 @@ impl Hearing {
         late
     }
 
-    /// Since when our questions to the node have had no answer.
+    /// Since when our probes of the node have been unanswered.
     pub(super) fn asked(&self, node: NodeId) -> Option<u64> {
         self.watched.get(&node)?.asked
     }
 
-    /// How long the node has been silent; `None`: not watched, or not for long enough to know.
+    /// How long the node has been silent; `None` if it is not watched, or not for long enough to know.
     pub(super) fn silence(&self, node: NodeId, now: u64) -> Option<u64> {
         let heard = self.watched.get(&node)?;
         let silence = now.saturating_sub(heard.since);

@@ -19,37 +19,39 @@ use scp_model::NodeId;
 use super::hearing::OwnTime;
 use crate::gossip::cell::CELL_MEMBERS_MAX;
 
-/// A question as old as this is no matter of a lost packet.
+/// A probe that is unanswered for this long triggers a roll call, which probes all nodes. A lost packet does
+/// not explain such a delay.
 const SERIOUS_MS: u64 = 500;
-/// In a city beyond this, one node alone under question is no reason to ask all: the brake is about
-/// dozens there, of which hardly all but one lost all their observers.
+/// Below this city size, one suspected node triggers a roll call of all nodes; otherwise it takes two. In a
+/// large city, suspending evacuation takes dozens of failed nodes, and it is unlikely that all but one of
+/// them lost all their observers.
 const ROLL_MEMBERS_MAX: usize = CELL_MEMBERS_MAX;
 
 #[derive(Debug, Clone, Copy)]
 struct Question {
-    /// Asked first, less lost time.
+    /// When the node was first probed. Time for which we were stalled is excluded.
     since: u64,
-    /// It is the roll's.
+    /// Whether the probe is part of a roll call of all nodes.
     is_roll: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Inquiry {
-    /// Who may be asked: members that are up, but ourselves. Empty: we do not lead.
+    /// The nodes that may be probed: members that are up, except this one. Empty if we are not the leader.
     members: BTreeSet<NodeId>,
     questions: BTreeMap<NodeId, Question>,
-    /// The last roll call: questions that are no younger have led to it.
+    /// The time of the last roll call. Probes at least this old have already triggered one.
     rolled: Option<u64>,
 }
 
 impl Inquiry {
-    /// Who may be asked from now on; nobody, when we do not lead.
+    /// Sets the nodes that may be probed from now on; none if we are not the leader.
     pub(super) fn of(&mut self, members: BTreeSet<NodeId>) {
         self.questions.retain(|node, _| members.contains(node));
         self.members = members;
     }
 
-    /// Whether this is a new question.
+    /// Opens a probe, and returns whether it is new.
     pub(super) fn open(&mut self, node: NodeId, now: u64) -> bool {
         if !self.members.contains(&node) {
             return false;
@@ -63,7 +65,7 @@ impl Inquiry {
         self.questions.remove(&node);
     }
 
-    /// Our loop turned, after it lost so much time: whom to ask now.
+    /// Handles a tick of our loop, which was stalled for `lost` milliseconds. Returns the nodes to probe now.
     pub(super) fn tick(&mut self, own: &OwnTime, now: u64, lost: u64) -> Vec<NodeId> {
         for question in self.questions.values_mut() {
             question.since = (question.since + lost).min(now);
@@ -87,7 +89,7 @@ impl Inquiry {
         self.questions.values().filter(serious).count() >= enough
     }
 
-    /// How long our question to the node has had no answer; `None`: there is none.
+    /// How long our probe of the node has been unanswered; `None` if there is none.
     pub(super) fn silence(&self, node: NodeId, now: u64) -> Option<u64> {
         self.questions.get(&node).map(|question| now.saturating_sub(question.since))
     }

@@ -55,26 +55,26 @@ use self::{
 };
 use crate::{lane::Lane, transport::Transport};
 
-/// A node tells one of its observers, each in turn, that it lives, this often: a death is older than its last
-/// heartbeat by no more than this.
+/// Interval at which a node sends a heartbeat to one of its observers, in rotation. A node that fails has
+/// therefore sent its last heartbeat at most this long before.
 pub const HEARTBEAT_MS: u64 = 200;
 
-/// Our loop turns this often: so often the late are asked.
+/// The tick interval of our loop, which is also how often late nodes are probed.
 const TICK_MS: u64 = 100;
 const TICKS_A_HEARTBEAT: usize = (HEARTBEAT_MS / TICK_MS) as usize;
 
-/// The most subjects of one alarm: it fits into the smallest datagram that QUIC knows. The others are told of
-/// at the next tick.
+/// Maximum subjects of one alarm, so that it fits in QUIC's smallest datagram. The others are reported at the
+/// next tick.
 const ALARMS_MAX: usize = 100;
 
-/// A one-way message of the probe lane; its sender is proven by the connection.
+/// A one-way message of the probe channel. The connection authenticates its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Word {
-    /// I live.
+    /// Announces that the sender is alive.
     Heartbeat,
-    /// Say that you live.
+    /// Requests a heartbeat.
     Question,
-    /// These do not answer me.
+    /// Reports nodes that do not respond to the sender.
     Alarm(Vec<NodeId>),
 }
 
@@ -108,7 +108,7 @@ impl Word {
     }
 }
 
-/// Who is in the city, where, and who leads.
+/// The city's members, their locations, and the leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Watchlist {
     pub seats: Vec<Seat>,
@@ -116,13 +116,13 @@ pub struct Watchlist {
 }
 
 impl Watchlist {
-    /// Whether a node is up from now on.
+    /// Marks a node as up or down.
     pub fn mark(&mut self, node: NodeId, is_up: bool) {
         self.seats.iter_mut().filter(|seat| seat.node == node).for_each(|seat| seat.is_up = is_up);
     }
 }
 
-/// Sends this node's heartbeats and listens to others'. A handle; clones are the same observer.
+/// Sends this node's heartbeats, and receives those of other nodes. Clones share the same instance.
 #[derive(Clone)]
 pub struct Observer {
     shared: Arc<Shared>,
@@ -141,7 +141,7 @@ struct Senses {
     hearing: Hearing,
     inquiry: Inquiry,
     stalls: Stalls,
-    /// When others last spoke to us: the mesh lets members in, and those that left are forgotten.
+    /// When each node last sent to us. The mesh admits only members, and those that left are forgotten.
     spoke: BTreeMap<NodeId, u64>,
 }
 
@@ -154,7 +154,8 @@ impl Senses {
     fn take(&mut self, duties: &Duties, seats: &[Seat], now: u64) {
         self.hearing.watch(&duties.watches, now);
         self.inquiry.of(duties.asks.clone());
-        // Few speak to us, and of the city no copy is made.
+        // Rebuild the map from its existing entries. Few nodes send to us, so this avoids an entry for every
+        // node in the city.
         self.spoke = seats.iter().filter_map(|seat| self.spoke.remove_entry(&seat.node)).collect();
     }
 
@@ -165,17 +166,18 @@ impl Senses {
         self.spoke.insert(node, now);
     }
 
-    /// As the leader; whether the question is new. What we asked as an observer counts.
+    /// On the leader, starts probing a node, and returns whether the probe is new. An unanswered probe that
+    /// we sent as an observer counts as its start.
     fn question(&mut self, node: NodeId, now: u64) -> bool {
         self.inquiry.open(node, self.hearing.asked(node).unwrap_or(now))
     }
 
-    /// As an observer: how long the subject has been silent; no judgement while we are late ourselves.
+    /// On an observer: how long the subject has been silent. Returns `None` while our own loop is stalled.
     fn judge(&self, subject: NodeId, now: u64) -> Option<u64> {
         self.hearing.silence(subject, now).filter(|_| self.own.lateness(now) == 0)
     }
 
-    /// Whom to ask, and whom to tell the leader of.
+    /// Returns the nodes to probe, and those to report to the leader.
     fn tick(&mut self, now: u64, we_lead: bool) -> Late {
         let lost = self.own.tick(now);
         let mut late = self.hearing.tick(&self.own, now, lost);
@@ -212,8 +214,8 @@ impl Observer {
         Self { shared }
     }
 
-    /// As the leader: milliseconds for which our questions to `peer` have had no answer, less the time in
-    /// which we ourselves were late; `None`: nothing is asked, or we are late right now.
+    /// On the leader: milliseconds for which our probes of `peer` have been unanswered, excluding time for
+    /// which we were stalled. Returns `None` if no probe is open, or we are stalled right now.
     pub fn silence(&self, peer: NodeId) -> Option<u64> {
         let (senses, now) = (self.shared.senses(), self.shared.now());
         senses.inquiry.silence(peer, now).filter(|_| senses.own.lateness(now) == 0)
@@ -224,21 +226,21 @@ impl Observer {
         self.shared.senses().stalls.allowance_ms(peer)
     }
 
-    /// Milliseconds since a word of `peer` really came in; `None`: never. Says whether a node that was
-    /// declared dead is back.
+    /// Milliseconds since a message of `peer` actually arrived; `None` if never. Shows whether a node that
+    /// was declared dead is back.
     pub fn last_heard(&self, peer: NodeId) -> Option<u64> {
         let (senses, now) = (self.shared.senses(), self.shared.now());
         senses.spoke.get(&peer).map(|at| now.saturating_sub(*at))
     }
 
-    /// As the leader: every node that owes us an answer, and for how many milliseconds; empty while we are
-    /// late ourselves.
+    /// On the leader: every node with an unanswered probe, and that probe's age in milliseconds. Empty while
+    /// our own loop is stalled.
     pub fn silences(&self) -> Vec<(NodeId, u64)> {
         let (senses, now) = (self.shared.senses(), self.shared.now());
         if senses.own.lateness(now) > 0 { vec![] } else { senses.inquiry.silences(now) }
     }
 
-    /// Stops heartbeats: to the city this node then dies.
+    /// Stops heartbeats, so that the city considers this node dead.
     pub fn shutdown(&self) {
         self.shared.cancel.cancel();
     }
@@ -253,29 +255,29 @@ impl Shared {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Best effort: what is lost is said again at the next tick, or at the next turn.
+    /// Sends best effort: a lost message is repeated at the next tick, or at the next turn.
     fn say(&self, peer: NodeId, word: &Word) {
         let _ = self.transport.send(peer, Lane::Probe, word.encode());
     }
 }
 
-/// Whom a node watches, whom it asks, and whom it tells that it lives.
+/// The nodes that a node observes, probes, and sends heartbeats to.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Duties {
-    /// With the milliseconds from one heartbeat to the next.
+    /// Observed nodes, each with its heartbeat interval in milliseconds.
     watches: BTreeMap<NodeId, u64>,
-    /// In turns.
+    /// The recipients of our heartbeats, served in turn.
     tells: Vec<NodeId>,
-    /// The leader, if we count as down.
+    /// The leader, which also gets our heartbeats while the city considers us down.
     reports_to: Option<NodeId>,
-    /// As the leader: those that are up, but ourselves.
+    /// On the leader: all nodes that are up, except itself.
     asks: BTreeSet<NodeId>,
     leader: Option<NodeId>,
-    /// Of whom `watches` and `tells` follow.
+    /// The cell from which `watches` and `tells` are derived.
     cell: Vec<Seat>,
 }
 
-/// `before`: what they were until now. In a large city most changes are none to us.
+/// Computes our duties; `before` holds the previous ones. In a large city most changes do not affect us.
 fn duties_of(us: NodeId, watchlist: &Watchlist, before: Duties) -> Duties {
     let Watchlist { seats, leader } = watchlist;
     let cell = choose::neighbours(us, seats);
@@ -320,7 +322,7 @@ async fn listen(shared: &Shared) {
             }
         }
     }
-    // The mesh has ended; until the node ends too, it hears and judges nobody.
+    // The mesh has stopped. Until the node stops too, it receives nothing and suspects no node.
     std::future::pending().await
 }
 
@@ -349,7 +351,7 @@ async fn beat(shared: &Shared) {
     }
 }
 
-/// Whose turn it is hears that we live.
+/// Sends a heartbeat to the node whose turn it is.
 fn tell(shared: &Shared, duties: &mut Duties) {
     if let Some(observer) = duties.tells.first() {
         shared.say(*observer, &Word::Heartbeat);

@@ -7,20 +7,22 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use scp_model::NodeId;
 
-/// Shorter delays are within every node's allowance. Longer ones are outages.
+/// The range of delays that count as stalls. Shorter delays are tolerated for every node anyway, and longer
+/// ones are outages.
 const STALL_MS: RangeInclusive<u64> = 500..=5_000;
 /// Stalls are remembered for this long.
 const MEMORY_MS: u64 = 60_000;
-/// A length counts when this many stalls have reached it.
+/// A stall length is taken into account once this many stalls have been at least that long.
 const REPEATS: usize = 3;
 /// The next stall may be this many times as long as the recent ones.
 const MARGIN: u64 = 3;
-/// The longest silence that stalls excuse.
+/// Maximum silence that is tolerated because of a node's recent stalls.
 const ALLOWANCE_MS_MAX: u64 = 10_000;
 
 #[derive(Debug)]
 struct Stall {
-    /// `None`: the observer itself stalled. Servers of one city are often overloaded together.
+    /// The stalled node, or `None` if the observer itself stalled. That counts for all nodes, because a
+    /// city's servers are often overloaded together.
     node: Option<NodeId>,
     ended: u64,
     length_ms: u64,
@@ -28,7 +30,7 @@ struct Stall {
 
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
-    /// Time of the oldest unanswered probe of each node. It outlasts a declaration that the node is down.
+    /// Time of each node's oldest unanswered probe. It is kept even after the node is marked down.
     probed: BTreeMap<NodeId, u64>,
     recent: Vec<Stall>,
 }
@@ -56,7 +58,7 @@ impl Stalls {
         }
     }
 
-    /// The silence of a node that its recent stalls explain.
+    /// How much silence is tolerated from a node because of its recent stalls.
     pub(super) fn allowance_ms(&self, node: NodeId) -> u64 {
         let stalls = self.recent.iter().filter(|stall| stall.node.is_none_or(|stalled| stalled == node));
         let mut lengths: Vec<u64> = stalls.map(|stall| stall.length_ms).collect();

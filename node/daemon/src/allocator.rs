@@ -12,12 +12,13 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// A collection is cheap compared with filling a block of this size. An image's chunk is larger.
+/// Size from which an allocation counts as large. A collection is cheap compared with filling a block of this
+/// size. An image's chunk is larger.
 const LARGE_BYTES: usize = 2 << 20;
 
-/// Memory that was freed is given back to the kernel after so many milliseconds. Under load it is needed again at once,
-/// or when the next snapshot is due: after the ten that are usual, to give it back and to have it zeroed again took a
-/// sixth of the CPU.
+/// Delay before freed memory is returned to the kernel, in milliseconds. Under load the memory is needed
+/// again immediately or at the next snapshot. With the default of 10 ms, returning memory and having it
+/// zeroed again took a sixth of the CPU time.
 const PURGE_DELAY_MS: std::ffi::c_long = 10_000;
 
 pub fn keep_freed_memory() {

@@ -23,7 +23,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-/// An operation calls routes from within its steps. Without optimisation, that comes close to the default of 2 MiB.
+/// Stack size of threads. An operation calls routes from within its steps, which in unoptimised builds comes
+/// close to the default of 2 MiB.
 const STACK_BYTES: usize = 8 << 20;
 
 /// The web console and the manual.
@@ -35,11 +36,12 @@ fn main() -> Result<ExitCode> {
     if let Ok(name) = std::env::var("SCPD_SEEDED_BUG") {
         assert!(scp_mutant::select(&name), "there is no seeded bug {name}");
     }
-    // The processes of the data paths are this program, too. Each driver has a prefix.
+    // Data path processes run this same executable. Each driver's subcommands have their own prefix.
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let prefixes = ["volume-", "database-", "router-", "share-", "app-"];
     if let Some(word) = arguments.first().filter(|word| prefixes.iter().any(|it| word.starts_with(it))) {
-        // Data paths inherit the priority of `scpd`. A job packs or unpacks a tenant's files.
+        // Data path processes inherit the priority of `scpd`. Lower it for a job, which only packs or unpacks
+        // a tenant's files.
         if word == "app-job" {
             priority::lower();
         }
@@ -64,7 +66,7 @@ fn main() -> Result<ExitCode> {
     if let Some(ended) = scp_drivers::freeze::run(&arguments) {
         return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");
     }
-    // Its manual page, for packages.
+    // Prints the manual page, for packaging.
     if arguments == ["manual"] {
         clap_mangen::Man::new(Flags::command()).section("8").render(&mut std::io::stdout())?;
         return Ok(ExitCode::SUCCESS);
@@ -103,10 +105,10 @@ fn main() -> Result<ExitCode> {
     Err(error)
 }
 
-/// This program, with the priority of tenants.
+/// Returns a command that runs this executable at the priority of tenants.
 fn reader_program() -> std::io::Result<std::process::Command> {
     let path = std::env::current_exe()?.to_string_lossy().into_owned();
-    // An upgrade has replaced the file.
+    // Linux appends " (deleted)" to the path once an upgrade has replaced the executable.
     Ok(priority::tenant(path.strip_suffix(" (deleted)").unwrap_or(&path)))
 }
 
@@ -137,7 +139,8 @@ async fn run(config: Config) -> Result<()> {
     ended
 }
 
-/// systemd's default. The unit's own timeout is much longer, because it covers the shutdown of guests.
+/// Time limit for exiting, equal to systemd's default. The timeout in our systemd unit is much longer,
+/// because it covers the shutdown of guests.
 const EXIT_WITHIN: std::time::Duration = std::time::Duration::from_secs(90);
 
 #[expect(clippy::disallowed_methods, reason = "the async runtime may be what hangs")]
@@ -148,8 +151,8 @@ fn exit_after(limit: std::time::Duration) {
     });
 }
 
-/// What is told unless `SCPD_LOG` says otherwise. openraft tells of each message that a node does not answer, several a
-/// second; that the node is down is told once, by whoever leads.
+/// The default log filter, unless `SCPD_LOG` overrides it. It quietens openraft, which logs every unanswered
+/// message, several a second. The leader already logs once that the node is down.
 const LOG_DEFAULT: &str = "info,openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
                            openraft::engine::handler::replication_handler=error";
 
@@ -159,7 +162,7 @@ fn log(config: &Config) {
     if config.log_json { builder.json().init() } else { builder.init() }
 }
 
-/// Keeps a second `scpd` off this directory, for as long as the file is open.
+/// Locks the data directory against a second `scpd` for as long as the returned file is open.
 fn lock(data_dir: &Path) -> Result<File> {
     let path = data_dir.join("lock");
     let file =

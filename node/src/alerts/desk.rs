@@ -6,16 +6,16 @@ use scp_client::v1::{self, Health, Notice, NoticeEvent};
 use scp_model::{Timestamp, alert::Told};
 use scp_state::alert_queue::AlertQueue;
 
-/// Notices to one address in one round: whoever sends many at once is taken for a sender of junk.
+/// Maximum notices to one address in one round. Sending more at a time would look like spam.
 pub const NOTICES_MAX: usize = 20;
 
 #[derive(Debug)]
 pub struct Desk(AlertQueue);
 
-/// Whether this node is the one that tells.
+/// Whether this node is the one that sends alerts.
 ///
-/// The leader does. Without a majority there may be none: then, of those nodes that answer each other, the one with the
-/// lowest id does.
+/// Normally the leader does. Without a quorum there may be no leader; the node with the lowest id among those
+/// that reach each other then sends them.
 pub fn is_speaker(status: &v1::Status) -> bool {
     if status.health != Health::Unavailable {
         return status.leader.as_ref() == Some(&status.answered_by);
@@ -42,7 +42,8 @@ impl Desk {
         self.0.observe(&warning_ids(status), told, now);
     }
 
-    /// The notices for a recipient who has received `told`, the most important first.
+    /// Returns the notices still to be sent to a recipient, the most important first. `told` has the warnings
+    /// that it has already received.
     pub fn due(&self, status: &v1::Status, told: &BTreeMap<String, Told>, now: Timestamp) -> Vec<Notice> {
         let new = self.0.begun(&warning_ids(status), told, now);
         let new = status.warnings.iter().filter_map(|it| Some(begun(status, it, *new.get(it.id.as_str())?)));
@@ -81,13 +82,13 @@ fn ended(status: &v1::Status, id: &str, told: &Told) -> Notice {
     }
 }
 
-/// The node's name; its id, if the city has no name for it.
+/// Returns the node's name, or its ID if the city has no name for it.
 fn name_of_sender(status: &v1::Status) -> String {
     let by = &status.answered_by;
     status.nodes.iter().find(|node| node.id == *by).map_or_else(|| by.clone(), |node| node.name.clone())
 }
 
-/// Remedies end with what can be typed.
+/// Extracts the command with which a remedy ends.
 fn command_in(remedy: &str) -> Option<String> {
     let (_, last) = remedy.rsplit_once(": ")?;
     let is_command =

@@ -50,41 +50,42 @@ use crate::{
     services::{self, Service},
 };
 
-/// How often the city is looked at. A warning settles for longer than that.
+/// Interval between checks of the city's status. It is shorter than the time for which a warning must persist
+/// before it is sent.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A node that has heard so recently that it has everything knows that there is a majority, and so a leader.
+/// If this node confirmed its state within this time, the city has a quorum and therefore a leader.
 const CURRENT_MS_MAX: u64 = 5_000;
-/// The pause before the next try at an address that has refused an alert.
+/// Backoff for retrying an address that has rejected an alert.
 const RETRY: Backoff = Backoff::from_millis(15_000, 900_000);
-/// What was sent and could not be noted in the state.
+/// File of the notices that were sent but could not be recorded in the state.
 const FILE: &str = "alerts";
 const FILE_VERSION: u16 = 1;
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// What was sent to an address: a warning, or its end.
+/// What was sent to one address about each warning: the warning itself, or that it has ended.
 type Sent = BTreeMap<String, Option<Told>>;
 
-/// What this node needs for telling.
+/// What this node needs to send alerts.
 pub struct Alerts {
     pub proposer: Proposer,
     pub cluster: Arc<dyn Cluster>,
-    /// The city's status as this node's API serves it without a quorum.
+    /// Returns the city's status as this node sees it. Needs no quorum.
     pub status: fn(&dyn Cluster) -> BoxFuture<'_, Result<Status, ClusterError>>,
     pub contacts: Arc<Contacts>,
     pub post: Post,
     pub data_dir: PathBuf,
-    /// How long something has to be the matter.
+    /// How long a problem must persist before an alert is sent, in seconds.
     pub after_s: u64,
 }
 
-/// What came out of sending to one address.
+/// The result of sending to one address.
 struct Tried {
     alert: ResourceId,
     sent: Sent,
     failure: Option<String>,
 }
 
-/// An address that does not take what is sent.
+/// Delivery failure of an address that rejects alerts.
 struct Refuses {
     why: String,
     pause: Duration,
@@ -93,9 +94,9 @@ struct Refuses {
 
 struct Memory {
     desk: Desk,
-    /// Sent, and not in the state yet.
+    /// Deliveries that are done but not yet recorded in the state.
     sent: BTreeMap<ResourceId, Sent>,
-    /// Something is on its way there.
+    /// Alert addresses with a delivery in progress.
     busy: BTreeSet<ResourceId>,
     refuses: BTreeMap<ResourceId, Refuses>,
 }
@@ -154,7 +155,7 @@ impl Alerts {
         }
         let leads = self.proposer.raft.status().borrow().role == Role::Leader;
         if is_current && !leads {
-            // Another one tells. To ask everybody how they are is left to it.
+            // Another node sends the alerts, so this one need not poll all nodes.
             memory.rest();
             self.tell_refusals(memory);
             return;
@@ -182,7 +183,8 @@ impl Alerts {
         }
     }
 
-    /// Has the city remember what was sent. Whoever changed it meanwhile is heard first, in the next round.
+    /// Records the sent notices in the state. A concurrent change takes precedence, and is read in the next
+    /// round.
     async fn note_in_state(&self, state: &State, memory: &mut Memory) {
         let before = memory.sent.len();
         for (known, alert) in state.each::<Alert>() {
@@ -202,7 +204,7 @@ impl Alerts {
         }
     }
 
-    /// So that a restart before there is a majority repeats nothing.
+    /// Records sent notices locally, so that a restart before a quorum returns repeats none.
     fn note_here(&self, sent: &BTreeMap<ResourceId, Sent>) {
         let path = self.data_dir.join(FILE);
         let noted = match sent.is_empty() {
@@ -234,7 +236,7 @@ async fn send_all(post: Post, alert: ResourceId, to: Alert, notices: Vec<Notice>
     let mut tried = Tried { alert, sent: Sent::new(), failure: None };
     for notice in notices {
         if let Err(why) = post.send(&to, &notice).await {
-            // Its address may be a secret.
+            // Do not log the alert's address, which may be a secret.
             tracing::warn!(%alert, %why, "a warning was not taken");
             tried.failure = Some(why);
             return tried;
@@ -248,20 +250,20 @@ async fn send_all(post: Post, alert: ResourceId, to: Alert, notices: Vec<Notice>
     tried
 }
 
-/// As much of it as the state keeps.
+/// Truncates `text` to the length that the state stores.
 fn cut(text: &str) -> String {
     let end = (0..=MESSAGE_BYTES_MAX.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
     text[..end.unwrap_or(0)].to_owned()
 }
 
 impl Memory {
-    /// Somebody else tells from now on.
+    /// Called when another node takes over sending alerts.
     fn rest(&mut self) {
         self.desk.forget();
         self.refuses.clear();
     }
 
-    /// What was told to an address, with what the state does not know yet.
+    /// The notices sent to an address, including those that the state does not know yet.
     fn told(&self, id: ResourceId, alert: &Alert) -> BTreeMap<String, Told> {
         let mut told = alert.told.clone();
         for (warning, sent) in self.sent.get(&id).into_iter().flatten() {

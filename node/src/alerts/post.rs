@@ -25,20 +25,21 @@ use tokio::{
 
 use crate::outbound::smtp::{Session, city_relay};
 
-/// Mail servers that check for junk let one wait for some seconds.
-/// Shorter than the API gives a request, so that `scpctl alert test` can tell of it.
+/// Send timeout. Mail servers that check for spam delay for some seconds. It is shorter than the API's
+/// request limit, so that `scpctl alert test` can report it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(25);
-/// A hook has nothing to think about.
+/// Timeout of a webhook call. The receiver is expected to respond immediately.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// More is not read of why `sendmail` failed.
+/// Maximum number of bytes read from the error output of `sendmail`.
 const COMPLAINT_BYTES_MAX: u64 = 1 << 10;
 
-/// How this server sends.
+/// Sends notices from this server, by mail or webhook.
 #[derive(Debug, Clone)]
 pub struct Post {
-    /// The server's own program for mail.
+    /// Path of the server's `sendmail` program.
     pub sendmail: PathBuf,
-    /// The city's relay, for alerts that name none, and its sender address for all.
+    /// The city's mail relay, used for alerts without their own relay. Its sender address applies to all
+    /// alerts.
     city: Option<MailRelay>,
 }
 
@@ -47,13 +48,12 @@ impl Post {
         Self { sendmail, city: None }
     }
 
-    /// With the city's present settings.
-    /// The relay's secret is unsealed, unless the node is locked.
+    /// Uses the city's current settings. The relay's secret is unsealed, unless the node is locked.
     pub fn unsealed(&self, state: &State, keyring: &Keyring) -> Self {
         Self { city: city_relay(state, keyring), ..self.clone() }
     }
 
-    /// Until it is taken; or why it was not.
+    /// Sends a notice and waits until it is accepted, or returns why it was not.
     pub async fn send(&self, to: &Alert, notice: &Notice) -> Result<(), String> {
         let sent = async {
             let mail =
@@ -76,7 +76,7 @@ impl Post {
     async fn by_sendmail(&self, to: &str, message: Message) -> Result<(), String> {
         let program = self.sendmail.display();
         let mut command = Command::new(&self.sendmail);
-        // `-i`: a dot alone in a line is not the end.
+        // With `-i`, a line with a single dot does not end the message.
         command.args(["-i", "--", to]).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().map_err(|error| {
@@ -95,7 +95,7 @@ impl Post {
             let complaints = complaints.expect("it is piped");
             complaints.take(COMPLAINT_BYTES_MAX).read_to_end(&mut why).await
         };
-        // One that has ended without reading says more by its complaints than by the broken pipe.
+        // If sendmail has exited without reading, its error output says more than the broken pipe.
         let _ = tokio::join!(written, read);
         let status = child.wait().await.map_err(|error| format!("{program} got lost: {error}"))?;
         match status.success() {
@@ -105,7 +105,7 @@ impl Post {
     }
 }
 
-/// A notice that says nothing but that it arrives.
+/// A test notice, which only shows that delivery works.
 pub fn on_trial(city: String, sent_by: String, now: Timestamp) -> Notice {
     Notice {
         city,
@@ -151,7 +151,7 @@ fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String
     let domain = to.rsplit_once('@').map_or("localhost", |(_, domain)| domain);
     let address = |text: String| text.parse().map_err(|error| format!("{text}: {error}"));
     let identity = format!("{} {} {:?} {}", notice.city, notice.id, notice.event, notice.since);
-    // The same on every server, so that a mail program shows a warning once that two of them sent.
+    // The ID is the same on every server, so a mail client shows a warning once even if two servers sent it.
     let identity = data_encoding::HEXLOWER.encode(&Sha256::digest(identity)[..16]);
     let message = Message::builder()
         .from(address(from.map_or_else(|| format!("scpd@{domain}"), str::to_owned))?)
@@ -161,13 +161,13 @@ fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String
         .header(ContentType::TEXT_PLAIN)
         .body(body(notice));
     let mut message = message.map_err(|error| with_causes(&error))?;
-    // Nobody's holiday answers it.
+    // This header suppresses out-of-office replies.
     let name = HeaderName::new_from_ascii_str("Auto-Submitted");
     message.headers_mut().insert_raw(HeaderValue::new(name, "auto-generated".into()));
     Ok(message)
 }
 
-/// In one line, and no longer than a list of mails shows.
+/// Builds the mail's subject: one line, short enough for a mail client's message list.
 fn subject(notice: &Notice) -> String {
     const CHARACTERS_MAX: usize = 120;
     let beginning = match (notice.event, notice.severity) {

@@ -17,10 +17,11 @@ use tokio_util::io::ReaderStream;
 
 use super::{Archive, file, writer};
 
-/// The first bytes of an audit file. They never change.
+/// A prefix of an audit file, for a backup. Unlike the file's end, these bytes never change.
 #[derive(Debug, Clone)]
 pub struct AuditFile {
-    /// `NODE-SIZE-FILE`. Two nodes may have different files of one name.
+    /// Name in the backup, as `NODE-SIZE-FILE`, because two nodes may have different files with the same
+    /// name.
     pub name: String,
     pub size_bytes: u64,
     path: PathBuf,
@@ -35,10 +36,11 @@ impl AuditFile {
 }
 
 impl Archive {
-    /// The files with this node's entries up to `state`, the oldest first; blocks.
+    /// Lists the files with this node's entries up to `state`, oldest first. Blocks.
     ///
-    /// A hash chain cannot omit the entries of one project. `withheld_through` is therefore the last index at which the target was
-    /// closed to any project, or 0, and only files that begin after it are listed.
+    /// Single entries cannot be omitted from a hash chain, so a project's entries can only be withheld
+    /// together with everything before them. `withheld_through` is the last index at which any project was
+    /// barred from the target, or 0. Only files that begin after it are listed.
     pub fn files_to_back_up(
         &self,
         node: NodeId,
@@ -63,8 +65,8 @@ impl Archive {
         paths.iter().map(describe).collect()
     }
 
-    /// Installs a file of the backup that the city was rebuilt from; blocks. Files must come in the order in which they were
-    /// listed. One that is here already is skipped.
+    /// Installs an audit file from the backup that the city was rebuilt from. Blocks. Files must come in the
+    /// order in which they were listed. A file that already exists is skipped.
     pub fn install(&self, state: &State, name: &str, mut bytes: Vec<u8>) -> io::Result<()> {
         let refused = |why: &str| io::Error::other(format!("the backup's audit file {name} {why}"));
         let (size_bytes, own_name, first) = parse(name).ok_or_else(|| refused("has an invalid name"))?;
@@ -79,7 +81,8 @@ impl Archive {
         if path.exists() {
             return Ok(());
         }
-        // Earlier entries may have been withheld. They then count as missing, not as removed.
+        // The backup may have withheld earlier entries. Mark them as missed, so that verification does not
+        // report them as removed.
         if file::all(&self.dir)?.first().is_none_or(|oldest| path < *oldest) {
             file::detach(&mut bytes);
         }
@@ -88,7 +91,7 @@ impl Archive {
     }
 }
 
-/// The size, the name on a node and the first index that the name of an [`AuditFile`] contains.
+/// Parses the name of an [`AuditFile`] into the size, the original file name and the first index.
 fn parse(name: &str) -> Option<(usize, &str, u64)> {
     let (size_bytes, own_name) = name.split_once('-').filter(|_| !name.contains('/'))?.1.split_once('-')?;
     Some((size_bytes.parse().ok()?, own_name, file::first_index(Path::new(own_name))?))

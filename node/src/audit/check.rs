@@ -14,40 +14,41 @@ use super::{
     writer::FULL_BYTES,
 };
 
-/// Places that are told; whoever changed more has changed these, too.
+/// Maximum number of reported faults. This many are enough to show that the log was altered.
 const FAULTS_MAX: usize = 100;
-/// The clock may have been corrected since a file expired.
+/// Tolerance when checking that a missing file had expired, because the clock may have been corrected since.
 const CLOCK_SLACK_MS: u64 = 24 * 3600 * 1000;
 
-/// How far the chain was followed.
+/// Progress of the verification along the hash chain.
 struct Walk<'a> {
     state: &'a State,
     check: AuditCheck,
     file: String,
-    /// The last entry that was read, and the head after it; none behind a place that was changed.
+    /// Index of the last entry read, and the chain hash after it. The hash is `None` after a modified entry.
     last: u64,
     head: Option<Digest>,
-    /// The same for the last one that the state has.
+    /// Index and chain head of the last entry read that the state also has.
     reached: (u64, Option<Digest>),
     cut: Option<Cut>,
     /// The time of the oldest entry.
     oldest: Option<Timestamp>,
-    /// Of all files, without torn ends.
+    /// Total size of all files, excluding torn ends.
     bytes: u64,
-    /// An entry so far had its note in the chain, so all later ones must.
+    /// Whether the hash chain covered the note of an earlier entry. If so, it must cover the notes of all
+    /// later entries.
     covers_notes: bool,
 }
 
-/// The oldest file does not begin where the chain does.
+/// Describes a log whose start is missing: the oldest file begins after the start of the hash chain.
 struct Cut {
-    /// Index of its first entry.
+    /// Index of the first entry in the oldest file.
     first: u64,
     file: String,
-    /// The node had the earlier entries.
+    /// Whether the node once had the earlier entries.
     follows: bool,
 }
 
-/// `visit` gets every entry up to the state's, the oldest first.
+/// Verifies the audit files. `visit` is called for every entry up to the state's index, oldest first.
 pub fn check(
     dir: &Path,
     state: &State,
@@ -70,7 +71,7 @@ pub fn check(
     };
     for path in file::all(dir)? {
         let contents = match file::read(&path) {
-            // Its time had come while the others were read.
+            // The file expired while the others were read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             contents => contents?,
         };
@@ -111,7 +112,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Only expiry explains that the beginning is gone.
+    /// Checks a log whose oldest entries are missing. That is legitimate only if they have expired.
     fn judge_cut(&mut self, now: Timestamp) {
         let is_old = self.oldest.is_some_and(|time| now.since_ms(time) + CLOCK_SLACK_MS > RETENTION_MS);
         let Some(Cut { first, file, follows }) =
@@ -149,7 +150,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Which entry is damaged before a good one. Its index may be what was changed.
+    /// Determines the index of a damaged entry that precedes an intact one. The stored index cannot be
+    /// trusted, because it may be what was altered.
     fn between(&self, index: Option<u64>, behind: u64) -> Option<u64> {
         let only = self.last + 1;
         let is_possible = |index: &u64| (only..behind).contains(index);

@@ -12,53 +12,54 @@ use scp_codec::{self as codec, CodecError};
 use scp_model::{Digest, Proposal, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Version of all frames.
+/// Format version of all frames.
 const VERSION: u16 = 1;
-/// The largest entry of the city's log with its note, and some more.
+/// Maximum frame size: the largest entry of the city's log with its note, plus a margin.
 const FRAME_BYTES_MAX: usize = 8 << 20;
 const ENDING: &str = ".log";
-/// Zeros at a file's end that no entry has: each ends with a digest.
+/// A file that ends with this many zeros has a torn write. An intact entry cannot end like that, because it
+/// ends with a digest.
 const ZEROS_MIN: usize = 32;
 
-/// Where a file begins.
+/// The header of an audit file: the point in the log at which the file begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beginning {
-    /// The chain's head before the first entry.
+    /// The chain hash before the first entry.
     pub head: Digest,
-    /// The file before ends there. If not, this node has missed what is between them.
+    /// Whether this file continues the previous one. If not, this node missed the entries between them.
     pub follows: bool,
 }
 
-/// An entry.
+/// One audit entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub index: u64,
-    /// As the city's log has it.
+    /// The proposal as stored in the city's log.
     pub proposal: Bytes,
     pub note: Bytes,
     pub covers_notes: bool,
-    /// The chain's head after it.
+    /// The chain hash after this record.
     pub head: Digest,
 }
 
-/// What a file has where an entry should be.
+/// The result of parsing one entry of an audit file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Piece {
     Record(Record),
-    /// Not what was written. The index is what can still be read of it.
+    /// The entry differs from what was written. The index is whatever can still be read.
     Damaged {
         index: Option<u64>,
         why: String,
     },
 }
 
-/// All that is in a file.
+/// The parsed contents of an audit file.
 #[derive(Debug)]
 pub struct Contents {
-    /// None: it was changed.
+    /// The file's header; `None` if it was altered.
     pub beginning: Option<Beginning>,
     pub pieces: Vec<Piece>,
-    /// Bytes before an end that was cut off while it was written.
+    /// Offset at which a torn write begins, if the file ends with one.
     pub torn_at: Option<u64>,
     pub bytes: u64,
 }
@@ -67,7 +68,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     codec::encode(VERSION, value).expect("an entry is as small as the log's, and encodes")
 }
 
-/// The files, the oldest first.
+/// Lists the audit files, oldest first.
 pub fn all(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -80,24 +81,25 @@ pub fn all(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Index of a file's first entry, by its name.
+/// Parses the index of a file's first entry from its name.
 pub fn first_index(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?.strip_suffix(ENDING)?;
     name.split('-').next()?.parse().ok()
 }
 
-/// A name for the entries from an index on. A file that is there already was damaged, and stays.
+/// Returns an unused file name for the entries from `index` on. If a file with that index already exists, it
+/// is damaged and must not be overwritten.
 pub fn free_name(dir: &Path, index: u64) -> PathBuf {
     let names = (0..).map(|copy| dir.join(format!("{index:020}-{copy}{ENDING}")));
     names.into_iter().find(|path| !path.exists()).expect("a directory has an end, and numbers have none")
 }
 
-/// Nobody but root reads it: commands have what others keep to themselves.
+/// Creates a file that only root can read, because commands contain confidential data.
 pub fn create(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Writes a complete file, by way of `part`.
+/// Writes a file atomically, through the temporary file `part`.
 pub fn place(part: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let _ = fs::remove_file(part);
     let mut file = create(part)?;
@@ -107,7 +109,7 @@ pub fn place(part: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all())
 }
 
-/// The length of a file without its entries after `index`, and without an end that is still being written.
+/// Returns the length of a file excluding its entries after `index` and any partly written tail.
 pub fn length_through(path: &Path, index: u64) -> io::Result<u64> {
     let contents = read(path)?;
     let later = contents.pieces.iter().rev().map_while(|piece| match piece {
@@ -117,7 +119,7 @@ pub fn length_through(path: &Path, index: u64) -> io::Result<u64> {
     Ok(contents.torn_at.unwrap_or(contents.bytes).saturating_sub(later.sum()))
 }
 
-/// Records in a file's bytes that this node has not had the file before it.
+/// Rewrites a file's header to say that this node never had the preceding file.
 pub fn detach(bytes: &mut Vec<u8>) {
     if let Ok((VERSION, payload, rest)) = codec::unframe(bytes, FRAME_BYTES_MAX)
         && let Ok(Beginning { head, follows: true }) = codec::from_payload::<Beginning>(payload)
@@ -126,7 +128,7 @@ pub fn detach(bytes: &mut Vec<u8>) {
     }
 }
 
-/// Where a file begins, without reading it all; none: it was changed.
+/// Reads only a file's header; `None` if it was altered.
 pub fn beginning(path: &Path) -> io::Result<Option<Beginning>> {
     const BYTES: u64 = 128;
     let mut start = Vec::new();
@@ -186,13 +188,13 @@ pub fn read(path: &Path) -> io::Result<Contents> {
     Ok(contents)
 }
 
-/// A crash while something was written leaves its beginning, or a file that ends with zeros.
+/// Whether a decoding error is a torn write. A crash during a write leaves a partial frame or trailing zeros.
 fn is_torn(error: &CodecError, rest: &[u8]) -> bool {
     let zeros = rest.iter().rev().take_while(|byte| **byte == 0).count();
     matches!(error, CodecError::Incomplete { .. }) || zeros >= ZEROS_MIN
 }
 
-/// The next good frame behind a damaged one. Its own length cannot be believed.
+/// Finds the next valid frame after a damaged one, whose length field cannot be trusted.
 fn next(rest: &[u8]) -> Option<&[u8]> {
     let is_frame = |from: &[u8]| {
         let header = codec::Header::parse(from, FRAME_BYTES_MAX).ok()?;
@@ -202,7 +204,7 @@ fn next(rest: &[u8]) -> Option<&[u8]> {
     (1..rest.len()).map(|at| &rest[at..]).find(|from| is_frame(from).is_some())
 }
 
-/// The index of a damaged entry: it is what comes first.
+/// Reads the index of a damaged entry, which is its first field.
 fn index_of(rest: &[u8]) -> Option<u64> {
     let end = rest.len().min(codec::HEADER_BYTES + 9);
     let payload = rest.get(codec::HEADER_BYTES..end)?;
@@ -210,7 +212,7 @@ fn index_of(rest: &[u8]) -> Option<u64> {
 }
 
 impl Record {
-    /// When its command was proposed; none: it cannot be decoded.
+    /// When the record's command was proposed; `None` if it cannot be decoded.
     pub fn time(&self) -> Option<Timestamp> {
         codec::from_payload::<Proposal>(&self.proposal).ok().map(|proposal| proposal.time)
     }

@@ -25,33 +25,35 @@ use crate::{
     wire::{self, GetAuditPage},
 };
 
-/// A node that has just joined is busy with other things.
+/// Interval between checks for gaps. It is long because a node that has just joined is busy.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
-/// What no other node has will hardly appear there.
+/// Delay before retrying a gap. It is long, because entries that no other node has now are unlikely to appear
+/// later.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// With one more entry of the largest size it fits the lane.
+/// Size of one batch of fetched entries. Even with one more entry of the largest size, the batch fits the
+/// channel's message limit.
 const PAGE_BYTES: usize = 2 << 20;
 
-/// Entries that are missing: after one index and before another.
+/// A range of missing entries, with exclusive bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
     pub after: u64,
     pub before: u64,
-    /// The chain's head behind them.
+    /// The chain hash after the missing entries.
     pub head: Digest,
 }
 
-/// The last entries of a gap, as another node has them.
+/// A batch of entries from another node that fills the end of a gap.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The chain's head before the first of them.
+    /// The chain hash before the page's first entry.
     pub head: Digest,
     pub records: Vec<Record>,
 }
 
 impl Page {
-    /// Whether this is what was applied, and ends where the gap does.
+    /// Whether the page's hash chain is valid and ends where the gap ends.
     pub fn closes(&self, gap: &Gap) -> bool {
         let (mut last, mut head) = (gap.after, self.head);
         for record in &self.records {
@@ -66,7 +68,7 @@ impl Page {
     }
 }
 
-/// The newest gap. `joined` has the files of which is known that the one before ends where they begin.
+/// Finds the newest gap. `joined` holds the files that are known to continue their predecessor.
 pub fn newest_gap(dir: &Path, joined: &mut BTreeSet<PathBuf>) -> io::Result<Option<Gap>> {
     let files = file::all(dir)?;
     for (at, path) in files.iter().enumerate().rev() {
@@ -99,7 +101,7 @@ fn end(path: &Path) -> io::Result<(u64, Digest)> {
     Ok(last.unwrap_or((first.saturating_sub(1), begins)))
 }
 
-/// What is here of another node's gap.
+/// Reads the local entries that another node is missing in `gap`.
 pub fn page(dir: &Path, gap: &Gap) -> io::Result<Option<Page>> {
     let files = file::all(dir)?;
     let begins_before = |path: &&PathBuf| file::first_index(path).is_some_and(|first| first < gap.before);
@@ -142,7 +144,7 @@ fn page_of(path: &Path, gap: &Gap) -> io::Result<Option<Page>> {
     Ok(page.map(|page| Page { records: page.records.into_iter().rev().collect(), ..page }))
 }
 
-/// Keeps a page as a file of its own.
+/// Stores a page as a separate file.
 pub fn keep_page(dir: &Path, page: &Page) -> io::Result<()> {
     let Some(first) = page.records.first() else { return Ok(()) };
     writer::has_room(dir)?;
@@ -171,7 +173,7 @@ impl AuditRepair {
 impl Service for AuditRepair {
     const NAME: &str = "audit-repair";
     const RETRY: Duration = LOOK_EVERY;
-    /// A new node fetches the whole log.
+    /// The deadline is long, because a new node fetches the whole audit log.
     const DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
     async fn ready(&mut self) {
@@ -188,7 +190,7 @@ impl Service for AuditRepair {
     }
 }
 
-/// Gives whether nothing is missing any more.
+/// Fetches the missing entries. Returns whether the log is now complete.
 async fn fetch_all(
     archive: &Arc<Archive>,
     proposer: &Proposer,

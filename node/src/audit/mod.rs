@@ -52,12 +52,13 @@ use self::{
     writer::Writer,
 };
 
-/// Entries on their way to the disk. Room for many batches at full load; when it is full, applying waits.
+/// Maximum number of entries queued for writing. It holds many batches at full load. When the queue is full,
+/// applying blocks.
 const QUEUE_MAX: usize = 1 << 14;
-/// A disk that takes longer than this for what is on its way holds nobody up any more.
+/// Maximum time that anything waits for the disk to write the pending entries.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(10);
 
-/// An entry as a file has it, with the chain's head before and after it.
+/// An entry in its on-disk encoding, with the chain hash before and after it.
 struct Encoded {
     index: u64,
     before: Digest,
@@ -66,35 +67,36 @@ struct Encoded {
     starts_file: bool,
 }
 
-/// What the writer is asked for.
+/// A request to the writer.
 enum Order {
     Keep(Encoded),
-    /// A snapshot took the place of the state.
+    /// A snapshot replaced the state.
     Restored {
         index: u64,
         head: Digest,
     },
-    /// Answers when all that came before is in the files; or on the disk itself.
+    /// Responds when all earlier entries are written to the files or, if requested, synced to disk.
     Write {
         to_disk: bool,
         done: SyncSender<()>,
     },
 }
 
-/// Why nothing is written at the moment.
+/// Why no entries are being written at the moment.
 type Trouble = Arc<Mutex<Option<String>>>;
 
-/// The files, and the way to their writer. It ends with the archive.
+/// The audit files and the channel to their writer, which stops when the archive is dropped.
 #[derive(Debug)]
 pub struct Archive {
     dir: PathBuf,
     orders: SyncSender<Order>,
-    /// Index of the last entry that was here at the start: those up to it are applied again, and are kept already.
+    /// Index of the last entry stored at startup. Entries up to it are replayed, and need not be stored
+    /// again.
     last: u64,
     trouble: Trouble,
-    /// The last check found a fault.
+    /// Whether the last verification found altered audit files.
     is_changed: AtomicBool,
-    /// Keeps files from expiring during a check, which would take that for a fault.
+    /// Keeps files from expiring during a verification, which would report their removal as a fault.
     expiry: RwLock<()>,
 }
 
@@ -108,7 +110,7 @@ impl Archive {
         Ok(Self { dir, orders, last, trouble, is_changed: AtomicBool::new(false), expiry: RwLock::default() })
     }
 
-    /// Keeps what was applied at `index`.
+    /// Stores the entry that was applied at `index`.
     pub fn keep(&self, index: u64, proposal: &[u8], audited: Audited) {
         if index <= self.last {
             return;
@@ -118,21 +120,21 @@ impl Archive {
             (redacted.map_or_else(|| Bytes::copy_from_slice(proposal), Bytes::from), note.into());
         let record = Record { index, proposal, note, covers_notes: before.covers_notes, head };
         let entry = Encoded { index, before: before.head, head, frame: file::encode(&record), starts_file };
-        // A writer that is gone has said why.
+        // A writer that has exited has already logged why.
         let _ = self.orders.send(Order::Keep(entry));
     }
 
-    /// Goes on behind the state that a snapshot brought.
+    /// Continues the audit log from `state`, after a Raft snapshot was installed.
     pub fn restored(&self, state: &State) {
         let _ = self.orders.send(Order::Restored { index: state.index, head: state.audit_head });
     }
 
-    /// Waits until what was kept so far can be read; blocks.
+    /// Blocks until the entries stored so far can be read.
     fn written(&self) {
         self.wait(false);
     }
 
-    /// Waits until what was kept so far survives a power cut; blocks.
+    /// Blocks until the entries stored so far are durable.
     pub fn synced(&self) {
         self.wait(true);
     }
@@ -148,7 +150,7 @@ impl Archive {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether all files are what was applied up to a state; blocks.
+    /// Verifies that the files match the entries applied up to `state`. Blocks.
     pub fn check(&self, state: &State, now: Timestamp) -> io::Result<AuditCheck> {
         self.walk(state, now, &mut |_| {})
     }
@@ -167,7 +169,7 @@ impl Archive {
         writer::remove_expired(&self.dir, now)
     }
 
-    /// Looks for entries; blocks.
+    /// Searches for entries. Blocks the thread.
     pub fn search(&self, search: &AuditSearch, now: Timestamp) -> io::Result<AuditFound> {
         if let Some(state) = &search.verified_by {
             let mut newest = search::Newest::new(search);
@@ -181,13 +183,13 @@ impl Archive {
     }
 }
 
-/// What is here of another node's gap.
+/// Reads the local entries that another node is missing in `gap`.
 pub async fn page(archive: Option<Arc<Archive>>, gap: Gap) -> io::Result<Option<Page>> {
     let archive = archive.ok_or_else(no_archive)?;
     tokio::task::spawn_blocking(move || missed::page(&archive.dir, &gap)).await.map_err(io::Error::other)?
 }
 
-/// Puts the audit log of a city aside that this server no longer belongs to.
+/// Moves away the audit log of a city that this server no longer belongs to.
 pub fn put_aside(data_dir: &Path) -> io::Result<()> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     match std::fs::rename(data_dir.join("audit"), data_dir.join(format!("audit-before-{seconds}"))) {
@@ -196,7 +198,7 @@ pub fn put_aside(data_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// The same for who must not block.
+/// Verifies the audit log without blocking the async runtime.
 pub async fn check(
     archive: Option<Arc<Archive>>,
     state: Arc<State>,
@@ -206,7 +208,7 @@ pub async fn check(
     tokio::task::spawn_blocking(move || archive.check(&state, now)).await.map_err(io::Error::other)?
 }
 
-/// The same for who must not block.
+/// Searches the audit log without blocking the async runtime.
 pub async fn search(
     archive: Option<Arc<Archive>>,
     search: AuditSearch,

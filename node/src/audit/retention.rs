@@ -12,7 +12,7 @@ use crate::{proposer::Proposer, services::Service};
 
 const INTERVAL: Duration = Duration::from_secs(600);
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// Of the size limit. The rest leaves time for an export.
+/// Warning threshold, as a share of the size limit. The remainder leaves time for an export.
 const WARNING_PERCENT: u64 = 80;
 
 impl Archive {

@@ -8,19 +8,20 @@ use scp_model::Digest;
 
 use super::file::{self, Piece, Record};
 
-/// Entries are in the order of their times, but for what the clocks of those who proposed them differ.
+/// Tolerance for clock skew. Entries are ordered by time, except for differences between their proposers'
+/// clocks.
 const CLOCKS_MS: u64 = 60_000;
 
 pub fn search(dir: &Path, search: &AuditSearch) -> io::Result<AuditFound> {
     let mut found = AuditFound::default();
     let before = search.before.unwrap_or(u64::MAX);
     let files = file::all(dir)?;
-    // The head with which the file before has to end.
+    // The chain hash with which the next older file must end.
     let mut needed = None;
     for path in files.iter().rev().filter(|path| file::first_index(path).is_some_and(|first| first < before))
     {
         let contents = match file::read(path) {
-            // Its time has come.
+            // The file has expired.
             Err(error) if error.kind() == io::ErrorKind::NotFound => break,
             contents => contents?,
         };
@@ -65,7 +66,7 @@ fn entry(record: &Record) -> Option<AuditEntry> {
     Some(AuditEntry { index: record.index, proposal, note, hash: record.head })
 }
 
-/// Collects the newest wanted entries while a check reads all of them, the oldest first.
+/// Collects the newest matching entries during a verification pass, which reads all entries, oldest first.
 pub struct Newest<'a> {
     search: &'a AuditSearch,
     entries: VecDeque<AuditEntry>,
@@ -98,7 +99,8 @@ impl<'a> Newest<'a> {
         }
     }
 
-    /// Entries before a gap are not linked to the state, so any gap after the start of the result makes it incomplete.
+    /// Builds the search result. Entries before a gap cannot be verified against the state, so any gap after
+    /// the first result makes it incomplete.
     pub fn found(self, check: AuditCheck) -> AuditFound {
         let start = self.entries.back().filter(|_| self.more).map_or(self.too_old, |entry| entry.index);
         let has_gap = check.missing.iter().any(|(_, before)| *before > start);

@@ -11,21 +11,23 @@ use tokio::time::{Instant, sleep};
 use super::Archive;
 use crate::{proposer::Proposer, services::Service};
 
-/// The shortest pause between two checks.
+/// Minimum pause between two verifications of the audit files.
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(10);
-/// The pause is this many times as long as the check, which therefore takes 0.5% of one core.
+/// The pause lasts this many times as long as the verification did, which limits verification to 0.5% of one
+/// core.
 const CHECK_PAUSE_FACTOR: u32 = 200;
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
-/// A fault is reported only if it is still there after this: a snapshot may just be replacing the state.
+/// A fault is reported only if it persists after this delay, because a Raft snapshot that is being installed
+/// can look like a fault.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(3600);
-/// The pauses until both cities have countersigned.
+/// Backoff between exchanges until both cities have countersigned.
 const EXCHANGE_RETRY: Backoff = Backoff { first: Duration::from_secs(1), longest: EXCHANGE_INTERVAL };
 /// The longest pause for a partner that does not answer.
 const EXCHANGE_RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Verifies this node's files continuously, and fails for as long as they are changed.
+/// Service that continuously verifies this node's audit files, and fails for as long as they are modified.
 pub struct AuditVerifier {
     archive: Arc<Archive>,
     proposer: Proposer,
@@ -47,7 +49,7 @@ impl AuditVerifier {
 
 impl Service for AuditVerifier {
     const NAME: &str = CHECK_SERVICE;
-    /// Twice 2 GiB from a slow disk.
+    /// The deadline is long enough to read 2 GiB twice from a slow disk.
     const DEADLINE: Duration = Duration::from_secs(3600);
 
     async fn ready(&mut self) {

@@ -17,17 +17,18 @@ use super::{
     file::{self, Beginning, Piece},
 };
 
-/// A file is read as a whole: this much at once.
+/// Size at which a new file is started. A file is always read into memory whole.
 const FILE_BYTES: u64 = 16 << 20;
-/// All files together: some millions of entries.
+/// Maximum total size of all files, which is a few million entries.
 pub const ALL_BYTES_MAX: u64 = 2 << 30;
-/// What remains at least after files were removed for their size: a file may exceed [`FILE_BYTES`] by one entry.
+/// Removing files because of the size limit leaves at least this many bytes. The margin allows for a file
+/// that exceeds [`FILE_BYTES`] by one entry.
 pub const FULL_BYTES: u64 = ALL_BYTES_MAX - 3 * FILE_BYTES;
-/// A city where little happens begins a new file after this long, so that entries can go when their time has come.
+/// Age at which a new file is started in a quiet city, so that old entries can expire on time.
 const FILE_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Left to the city's own log and to guests, in bytes.
+/// Free space reserved for the city's own log and for guests, in bytes.
 const FREE_MIN: u64 = 256 << 20;
-/// Bytes that are written at once.
+/// Size of a write batch, in bytes.
 const BATCH_BYTES: usize = 256 << 10;
 /// How long entries are collected before a write, so that this thread is not woken for each one.
 const BATCH_WAIT: Duration = Duration::from_millis(10);
@@ -36,9 +37,9 @@ pub struct Writer {
     dir: PathBuf,
     trouble: Trouble,
     file: Option<Open>,
-    /// What is in files.
+    /// The end of what has been written to files.
     written: End,
-    /// The same with what waits to be written.
+    /// The end of the log including the entries that are not yet written.
     end: End,
     waiting: Vec<u8>,
 }
@@ -50,16 +51,17 @@ struct Open {
     since: SystemTime,
 }
 
-/// The last entry, and the chain's head after it.
+/// A position in the audit log: the last entry's index, and the chain hash after it.
 #[derive(Debug, Clone, Copy, Default)]
 struct End {
     index: u64,
-    /// None: it cannot be read any more.
+    /// `None` if the hash can no longer be read.
     head: Option<Digest>,
 }
 
 impl Writer {
-    /// Goes on behind what is there. An end that was cut off by a crash is removed: the log still has it.
+    /// Opens the files to append to them. A tail torn by a crash is removed, because the Raft log still has
+    /// those entries.
     pub fn open(dir: PathBuf, trouble: Trouble) -> io::Result<Self> {
         scp_host::file::make_private_dir(&dir)?;
         let mut end = End { index: 0, head: Some(Digest::default()) };
@@ -96,12 +98,12 @@ impl Writer {
         Ok(Self { dir, trouble, file: open, written: end, end, waiting: Vec::new() })
     }
 
-    /// Index of the last entry that is kept.
+    /// Index of the last stored entry.
     pub fn last(&self) -> u64 {
         self.end.index
     }
 
-    /// Until nobody is left who applies anything.
+    /// Runs until all senders are gone.
     #[expect(clippy::disallowed_methods, reason = "a thread of its own, which no simulation runs")]
     pub fn run(mut self, orders: &Receiver<Order>) {
         while let Ok(first) = orders.recv() {
@@ -126,7 +128,7 @@ impl Writer {
                 {
                     self.tell(Some(error.to_string()));
                 }
-                // Whoever waits may have given up.
+                // The caller may have stopped waiting.
                 let _ = done.send(());
             }
         }
@@ -140,7 +142,7 @@ impl Writer {
         };
         if !follows || starts_file || self.file.as_ref().is_none_or(is_full) {
             self.write();
-            // What could not be written is missing, too.
+            // Entries that could not be written count as missing too.
             let follows = self.end.head == Some(before);
             if let Err(error) = self.begin(index, Beginning { head: before, follows }) {
                 self.tell(Some(error.to_string()));
@@ -154,7 +156,7 @@ impl Writer {
         }
     }
 
-    /// The state is another one now. What led to it did not come by here.
+    /// Records that a snapshot replaced the state, so that this node missed the entries leading to it.
     fn restored(&mut self, index: u64, head: Digest) {
         if index <= self.end.index || self.end.head == Some(head) {
             return;
@@ -179,7 +181,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what waits, or leaves it out.
+    /// Writes the pending entries, or drops them if that is not possible.
     fn write(&mut self) {
         if self.waiting.is_empty() {
             return;
@@ -192,7 +194,8 @@ impl Writer {
                 self.tell(None);
             }
             Err(error) => {
-                // What was written of it would look like damage. A file that cannot be cut either is told as that.
+                // Truncate the partial write, which would look like damage. If that fails too, verification
+                // reports the file as damaged.
                 let _ = open.file.set_len(open.bytes);
                 if open.bytes == 0 {
                     let _ = fs::remove_file(&open.path);
@@ -214,7 +217,7 @@ impl Writer {
     }
 }
 
-/// Whether there is place for older entries that were fetched: what is new comes first.
+/// Whether there is space for older entries fetched from other nodes. New entries have priority.
 pub fn has_place(dir: &Path) -> io::Result<bool> {
     let bytes = file::all(dir)?.into_iter().map(|path| fs::metadata(path).map(|found| found.len()));
     Ok(bytes.sum::<io::Result<u64>>()? < ALL_BYTES_MAX / 2)
@@ -228,11 +231,11 @@ pub fn has_room(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the oldest files while all are too large.
+/// Removes the oldest files while the total size exceeds the limit.
 fn make_room(dir: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for path in file::all(dir)? {
-        // It may just have expired.
+        // The file may just have expired.
         files.extend(fs::metadata(&path).ok().map(|found| (path, found.len())));
     }
     let mut all: u64 = files.iter().map(|(_, bytes)| bytes).sum();

@@ -20,7 +20,7 @@ use scp_model::{
 use serde::{Deserialize, Serialize};
 
 pub const SETTINGS: &str = scp_model::saved::SETTINGS_FILE;
-/// As [`crate::backup::write`] writes it.
+/// The state, in the format of [`crate::backup::write`].
 pub const STATE: &str = "state.backup";
 /// An array of [`ProjectPassword`].
 pub const PASSWORDS: &str = "passwords.json";
@@ -35,7 +35,7 @@ pub fn database_path(database: ResourceId, file: &str) -> String {
     format!("databases/{database}/{file}")
 }
 
-/// The manifest's `about`. It can contain secrets.
+/// The contents of the `about` field in a snapshot's manifest. It can contain secrets.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct About {
     pub backup: BackupDescription,
@@ -75,7 +75,7 @@ impl About {
     }
 }
 
-/// The city that saved a snapshot. None: the platform did not save it.
+/// Returns the city that saved a snapshot, or `None` if the platform did not save it.
 pub fn city_of(snapshot: &Snapshot) -> Option<CityId> {
     snapshot.tag("city")?.parse().ok()
 }

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::audit::backup::AuditFile;
 
-/// Each unreadable image costs another start of restic.
+/// Maximum unreadable images that a backup skips. Each one costs another start of restic.
 const OMITTED_IMAGES_MAX: usize = 16;
 
 /// The contents of a snapshot besides the settings and the images.
@@ -34,7 +34,7 @@ const OMITTED_IMAGES_MAX: usize = 16;
 struct Contents {
     files: Vec<(&'static str, Bytes)>,
     audit: Vec<AuditFile>,
-    /// Why something is missing.
+    /// Why the snapshot is incomplete, if it is.
     omission: Option<anyhow::Error>,
 }
 
@@ -45,7 +45,8 @@ impl Saver<'_> {
         self.finish(entry, contents.omission.map_or(Ok(()), Err)).await
     }
 
-    /// The city is the last item of a run, so it succeeds only when the run's files are locked.
+    /// Backs up the city itself. This is the last item of a backup run, so it succeeds only once the run's
+    /// files are locked against deletion.
     pub(super) async fn save_city(&self) -> Result<()> {
         let (open, backups) = (self.job.open().await?, &self.job.backups);
         let state = backups.state();
@@ -121,7 +122,7 @@ fn open_image(backups: Backups, image: Arc<Image>) -> BoxFuture<'static, io::Res
     })
 }
 
-/// Blocks.
+/// Collects the contents of the city's snapshot. Blocks the thread.
 fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Result<Contents> {
     let (me, now) = (backups.proposer.me(), backups.now());
     let left_out: Vec<ProjectId> = state.left_out_of_target(&key.target, now).iter().map(|it| it.0).collect();
@@ -138,7 +139,8 @@ fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Resul
     })
 }
 
-/// Covers the projects that have a repository in the target, deleted ones too.
+/// Serialises the repository passwords of all projects that have a repository in the target, including
+/// deleted projects.
 fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Vec<u8>> {
     let mut names = saved.deleted_projects_with_backups();
     names.extend(saved.tenancy.projects.values().map(|it| (it.id, it.name.clone())));

@@ -22,7 +22,7 @@ use scp_model::{
 use super::Backups;
 use crate::{encryption::await_project_key, secrets};
 
-/// The way to a location. Jobs that run concurrently need one each, because a relay records only one error.
+/// A connection to a backup location. Concurrent jobs need one each, because a relay records only one error.
 #[derive(Clone)]
 pub struct Connection {
     pub access: Access,
@@ -52,7 +52,7 @@ pub fn repository_name(project: Option<ProjectId>) -> RepositoryName {
 }
 
 impl Connection {
-    /// To a folder, an SFTP server or a bucket. The server need not belong to a city.
+    /// Connects to a folder, an SFTP server or a bucket. The server need not belong to a city.
     pub fn direct(
         location: &TargetLocation,
         credentials: &TargetCredentials,
@@ -68,14 +68,15 @@ impl Connection {
         Ok(Self { access, remote, relay: None, watched: None })
     }
 
-    /// To a partner's storage, or to the history of a bucket.
+    /// A relayed connection to a partner's storage, or to the history of a bucket.
     pub async fn relayed(storage: Arc<dyn Storage>, workspace: &Workspace) -> Result<Self> {
         let relay = Arc::new(Relay::start(storage).await.context("the backup relay cannot listen")?);
         let access = Access::rest(relay.url(), relay.clone(), workspace);
         Ok(Self { access, remote: Remote::None, relay: Some(relay), watched: None })
     }
 
-    /// Awaits a call of the engine. Behind a relay, a refusal ends the call early, and is returned instead of restic's error.
+    /// Awaits a restic call. If the relay refuses a request, the call ends early, and the refusal is returned
+    /// instead of restic's error.
     pub fn run<'a, T: Send + 'a>(
         &'a self,
         work: impl Future<Output = engine::Result<T>> + Send + 'a,
@@ -139,7 +140,8 @@ impl Backups {
         self.connect_target(target, None).await
     }
 
-    /// The password of a project's repositories, or of the city's. An existing project without a key gets one.
+    /// Returns the password of a project's repositories, or of the city's. Creates the key of an existing
+    /// project that has none yet.
     pub async fn password(&self, project: Option<ProjectId>) -> Result<String> {
         let exists = project.is_none_or(|id| self.state().tenancy.projects.contains_key(&id));
         if let Some(custody) = self.proposer.custody.as_ref().filter(|_| exists) {
@@ -180,17 +182,18 @@ impl Backups {
         Ok((connection, target))
     }
 
-    /// `sealed`: the credentials as the state stores them.
+    /// Connects to a location. `sealed` holds the credentials as the state stores them.
     pub(super) async fn connect_location(
         &self,
         location: &TargetLocation,
         sealed: &str,
         sends_to: Option<RepositoryKey>,
     ) -> Result<Connection> {
-        // Waits a moment for the city's key.
+        // This call waits briefly for the city's key to become available.
         self.password(None).await?;
         let workspace = self.workspace().await.context("the server cannot create its backup cache")?;
-        // A rehearsal revives nothing, so it reads the history, which has the deleted files too.
+        // A recovery rehearsal must not undelete files, so it reads the bucket's version history, which
+        // includes deleted files.
         let is_rehearsal = self.state().backups.lineage.is_rehearsal;
         if let TargetLocation::Partner { city } = location {
             let view = if is_rehearsal { View::History { to: None } } else { View::Current };
@@ -210,11 +213,12 @@ impl Backups {
 
     fn credentials(&self, sealed: &str) -> Result<TargetCredentials> {
         let json = secrets::open(&self.state(), &self.keyring(), secret::key_of(None), sealed.as_bytes())?;
-        // The parser's error could quote the secret.
+        // Drop the parser's error, because it could quote the secret.
         serde_json::from_slice(&json).map_err(|_| anyhow!("the target's credentials are invalid"))
     }
 
-    /// All files with their times of arrival. None: a client of the location can set those times.
+    /// Returns a view of all files with their arrival times, or `None` if a client of the location can set
+    /// those times.
     pub(super) fn history(&self, access: &TargetAccess) -> Result<Option<Arc<dyn Storage>>> {
         let storage: Arc<dyn Storage> = match &access.location {
             TargetLocation::S3 { .. } => {

@@ -18,7 +18,7 @@ use super::{
     run::Saver,
 };
 
-/// The primary archives its log every minute.
+/// Maximum lag of the log archive. The primary archives its log every minute.
 const ARCHIVE_LAG_MS_MAX: u64 = 15 * MINUTE_MS;
 
 /// A database's archive, with a state that was read after its listing.
@@ -49,7 +49,7 @@ impl Saver<'_> {
         backups.proposer.raft.linearizable().await?;
         let archive = Archive { id, listing: Arc::new(listing), state: backups.state() };
         let (known, sent) = (spec(&archive.state, id)?, self.sent(&archive.state));
-        // A backup needs a snapshot of its own, even if a shipment has just sent everything.
+        // A backup needs a snapshot of its own, even if log shipping has just sent everything.
         let overlap_ms = u64::from(self.ticket.is_some());
         let basis =
             sent.map(|it| ChainRange { until: Timestamp(it.until.0.saturating_sub(overlap_ms)), ..it });
@@ -75,7 +75,7 @@ impl Saver<'_> {
         self.finish(entry, completeness).await
     }
 
-    /// The target's newest chain.
+    /// The newest chain (a full backup with its subsequent log) that the target already has.
     fn sent(&self, state: &State) -> Option<ChainRange> {
         let ranges = self.earlier(state).into_iter().filter_map(|entry| {
             let SavedChain { started_at, from, position } = entry.backup.chain.clone()?;
@@ -84,14 +84,16 @@ impl Saver<'_> {
         ranges.max_by_key(|it| (it.started_at, it.until))
     }
 
-    /// The first chain has to cover the newest backup of each application that uses the database.
+    /// The earliest time that the first chain must cover, so that it matches the newest backup of each
+    /// application that uses the database.
     fn needed_from(&self, state: &State, now: Timestamp) -> Timestamp {
         let Some(history) = state.backup_history(&self.job.key) else { return now };
         let users = history.objects().into_iter().filter(|it| it.uses.contains(&self.item));
         users.filter_map(|it| Some(history.entries(it.subject).last()?.backup.at)).fold(now, Timestamp::min)
     }
 
-    /// Reports all snapshots but the last, which it returns.
+    /// Sends the chains to the target. Reports each snapshot to the state, except the last, which is
+    /// returned.
     async fn send(&self, archive: &Archive, chains: Vec<Chain>) -> Result<CatalogEntry> {
         let (Archive { id, listing, state }, mut last) = (archive, None);
         let open = self.job.open().await?;

@@ -20,10 +20,10 @@ use super::{
     maintain::IDS_MAX,
 };
 
-/// An entry has a few hundred bytes.
+/// Maximum number of entries at a time. An entry has a few hundred bytes.
 const ENTRIES_MAX: usize = 100;
 
-/// Whether this city saved a snapshot, or a city that it was rebuilt from.
+/// Whether a snapshot was saved by this city, or by a city from which this one was rebuilt.
 pub(super) fn is_own(state: &State, snapshot: &Snapshot) -> bool {
     city_of(snapshot).is_some_and(|city| {
         state.city.as_ref().is_some_and(|it| it.id == city) || state.backups.lineage.ancestor(city).is_some()
@@ -38,12 +38,13 @@ impl Job {
         }
         Box::pin(self.take_over()).await?;
         let open = self.open().await?;
-        // Read before the listing, so that a later backup does not count as gone.
+        // Read the state before listing the snapshots, so that a backup made in between is not taken to be
+        // missing.
         let state = self.backups.state();
         let known = state.backups.repositories.get(&self.key).cloned().unwrap_or_default();
         let listing = open.connection.run(open.repository.snapshots()).await?;
         let present: BTreeSet<Digest> = match listing.clone().all() {
-            // The check handles corrupt snapshot files.
+            // Leave corrupt snapshot files to the repository check.
             Err(Error::Damaged(why)) => {
                 if state.is_inherited(&self.key) && known.status.damage.is_none() {
                     self.report(RepositoryReport::Damage(Some(why))).await?;
@@ -68,7 +69,7 @@ impl Job {
             match damage {
                 Ok(None) => {}
                 Ok(why) => self.report(RepositoryReport::Damage(why)).await?,
-                // The daily check reports a lasting failure.
+                // Only log this. If the failure persists, the daily check reports it.
                 Err(error) => tracing::warn!(%error, "the structure of a repository cannot be checked"),
             }
         }
@@ -82,14 +83,16 @@ impl Job {
         Ok(())
     }
 
-    /// Under a hold no repair would follow, and another city may be pruning.
+    /// Whether the job checks the repository for damage. It does not while deletions in the target are on
+    /// hold, because no repair would follow and another city may be pruning.
     fn looks_for_damage(&self) -> bool {
         let state = self.backups.state();
         state.deletion_hold(&self.key.target).is_none()
             && state.backups.repositories.get(&self.key).is_some_and(|it| it.status.damage.is_none())
     }
 
-    /// Returns the snapshots that are proven incomplete. Those with lost or corrupt data are left to the check.
+    /// Adds unknown snapshots to the catalog, and returns those that are proven incomplete. Snapshots with
+    /// lost or corrupt data are left to the repository check.
     async fn adopt(&self, open: &OpenRepository, mut unknown: Vec<Snapshot>) -> Result<Vec<Digest>> {
         let OpenRepository { connection, repository, .. } = open;
         let ids: Vec<Digest> = unknown.iter().map(|it| it.id).collect();
@@ -102,7 +105,8 @@ impl Job {
         let mut chains = BTreeMap::<Vec<String>, BackupDescription>::new();
         while let Some(snapshot) = unknown.pop() {
             let backup = if let Some(newest) = chains.get(&snapshot.tags) {
-                // A revival returns thousands of superseded shipments. They are listed unread, and expire.
+                // Undeleting a repository brings back thousands of superseded log shipments. Add them to the
+                // catalog without reading them, and let them expire.
                 BackupDescription { at: snapshot.time, data_bytes: 0, ..newest.clone() }
             } else {
                 match connection.run(reader.is_complete(snapshot.id)).await {

@@ -30,15 +30,15 @@ use super::{
 };
 
 pub(super) const SHIPMENT_INTERVAL: Duration = Duration::from_secs(300);
-/// A job relies for this long on a probe's proof that the location holds its target.
+/// How long a job trusts a probe's finding that the expected target is at the location.
 pub(super) const PROBE_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// In the order of priority.
+/// Kinds of backup work, in order of priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {
     Remove,
     Index,
-    /// Withdraws backups from the catalog.
+    /// Removes expired backups from the catalog.
     Expire,
     Forget,
     /// The check of a repository that is known to be damaged.
@@ -47,16 +47,17 @@ pub(super) enum Work {
     Check,
     Backups,
     Logs,
-    /// Locks the new objects of a whole bucket.
+    /// Sets S3 object locks on all new objects of a bucket.
     Lock,
     ExtendLocks,
 }
 
 impl Work {
-    /// The work of a repository's worker. Periodic work is always listed; its [interval](Self::interval) limits it.
+    /// Lists the work that is due in a repository. Periodic work is always listed; its
+    /// [interval](Self::interval) limits how often it runs.
     pub(super) fn due(state: &State, key: &RepositoryKey, now: Timestamp) -> Vec<Self> {
         let repository = state.backups.repositories.get(key);
-        // Other work would fail on the deleted files.
+        // While an undelete is pending, run nothing else: other work would fail on the deleted files.
         if state.awaits_revival(key) && state.backup_tasks_due(key, now).contains(&RepositoryTask::Index) {
             return vec![Self::Index];
         }
@@ -77,7 +78,7 @@ impl Work {
         tasks.chain(others.into_iter().filter(|it| it.1).map(|it| it.0)).collect()
     }
 
-    /// A job is cancelled when this turns false.
+    /// Whether the work is permitted. A running job is cancelled when this becomes false.
     pub(super) fn is_permitted(self, state: &State, key: &RepositoryKey, me: NodeId, now: Timestamp) -> bool {
         let Some(target) = state.backups.targets.get(&key.target) else { return false };
         let is_open = match self {
@@ -99,7 +100,8 @@ impl Work {
 
     /// Whether this work cannot start beside `running` in the same repository.
     pub(super) fn waits_for(self, running: Self) -> bool {
-        // These need restic's exclusive lock. A listing could mistake a snapshot that is about to be reported or replaced.
+        // These need restic's exclusive lock. `Index` is included because its listing could misjudge a
+        // snapshot that is about to be reported or replaced.
         let is_exclusive =
             |work| matches!(work, Self::Remove | Self::Index | Self::Forget | Self::Repair | Self::Prune);
         let uses_restic = |work| !matches!(work, Self::Expire | Self::Lock | Self::ExtendLocks);
@@ -108,7 +110,8 @@ impl Work {
             || (uses_restic(self) && uses_restic(running) && (is_exclusive(self) || is_exclusive(running)))
     }
 
-    /// For the projects of one target on one node. Each restic holds its repository's index in memory.
+    /// Maximum concurrent jobs for the projects of one target on one node. Each restic holds its repository's
+    /// index in memory.
     pub(super) fn jobs_max(self) -> usize {
         match self {
             Self::Remove | Self::Repair | Self::Prune | Self::Check | Self::Lock | Self::ExtendLocks => 1,
@@ -121,7 +124,7 @@ impl Work {
     pub(super) fn interval(self) -> Duration {
         match self {
             Self::Expire | Self::Logs | Self::Lock => SHIPMENT_INTERVAL,
-            // Each shipment supersedes a snapshot.
+            // Each log shipment supersedes a snapshot, so forget them in batches.
             Self::Forget => 12 * SHIPMENT_INTERVAL,
             Self::Remove
             | Self::Index
@@ -145,14 +148,15 @@ pub(crate) struct Activities(Mutex<BTreeMap<(RepositoryKey, Work), Activity>>);
 #[derive(Clone)]
 pub(super) struct Activity {
     pub(super) item: Subject,
-    /// Of the job.
+    /// When the job started.
     pub(super) started: Instant,
     read_bytes: Arc<AtomicU64>,
     total_bytes: u64,
 }
 
 impl Backups {
-    /// A step without a total counts its seconds: it ends by itself when it makes no progress.
+    /// Returns the progress of the target's jobs. A step without a total reports elapsed seconds, and times
+    /// out by itself if it makes no progress.
     pub fn progress(&self, target: &Name) -> Vec<BackupProgress> {
         let activities = lock(&self.activities.0);
         let own = activities.iter().filter(|(id, _)| id.0.target == *target);
@@ -177,7 +181,7 @@ pub(super) struct Job {
 }
 
 impl Job {
-    /// Returns only those errors that the state has not recorded.
+    /// Runs the job. Returns only errors that are not recorded in the state.
     pub(super) async fn execute(self) -> Result<()> {
         self.show(self.key.owner(), 0);
         let work = match self.work {
@@ -196,7 +200,7 @@ impl Job {
         work.await
     }
 
-    /// Publishes the job's present step, and returns the counter of its bytes.
+    /// Publishes the job's current step for progress reports, and returns that step's byte counter.
     pub(super) fn show(&self, item: Subject, total_bytes: u64) -> Arc<AtomicU64> {
         let read_bytes = Arc::new(AtomicU64::new(0));
         let activity = Activity { item, started: self.started, read_bytes: read_bytes.clone(), total_bytes };
@@ -226,7 +230,8 @@ impl Job {
         matches!(self.work, Work::Backups | Work::Logs)
     }
 
-    /// Fails unless the target is at its location. A full target can still be maintained.
+    /// Fails unless a recent probe found this target at its location. A full target passes, because it can
+    /// still be maintained.
     pub(super) async fn confirm_target(&self, age_max: Duration) -> Result<()> {
         match self.target.probe(age_max).boxed().await? {
             Some(fault) if self.sends() || fault.kind != TargetFaultKind::Full => bail!(fault.why),
@@ -248,7 +253,8 @@ impl Job {
         Ok(open)
     }
 
-    /// A project gets its key before its first backup, and keeps it until its repositories are removed.
+    /// Whether the project has an encryption key. A project gets one before its first backup, and keeps it
+    /// until its repositories are removed.
     pub(super) fn has_key(&self) -> bool {
         let state = self.backups.state();
         self.key.project.is_none_or(|it| state.keys.projects.contains_key(&it))

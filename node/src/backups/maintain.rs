@@ -29,7 +29,7 @@ use super::{
     setup::lock_period_s,
 };
 
-/// For one report.
+/// Maximum number of ids in one report.
 pub(super) const IDS_MAX: usize = 5000;
 
 impl Job {
@@ -40,7 +40,7 @@ impl Job {
 
     async fn report_task(&self, task: RepositoryTask, error: Option<anyhow::Error>) -> Result<()> {
         match error {
-            // The task stays due for a node that reaches the target.
+            // Record no failure, so that the task stays due for a node that can reach the target.
             Some(error) if !self.is_permitted() => Err(error),
             error => {
                 let failure = error.map(|it| self.explain(self.key.owner(), &it));
@@ -88,7 +88,8 @@ impl Job {
         Ok(())
     }
 
-    /// After damage the task stays due, and continues as a [repair](Self::repair).
+    /// Checks the repository. If it finds damage, the task stays due, and continues as a
+    /// [repair](Self::repair).
     pub(super) async fn check(&self) -> Result<()> {
         match self.find_damage().await {
             Ok(Some(damage)) => self.report(RepositoryReport::Damage(Some(damage.detail))).await,
@@ -96,13 +97,14 @@ impl Job {
         }
     }
 
-    /// Reads all data after new damage. Otherwise the previous check's date selects the part that is read.
+    /// Looks for damage. After newly reported damage it reads all data; otherwise only a part, chosen by the
+    /// date of the previous check.
     async fn find_damage(&self) -> Result<Option<Damage>> {
         let day = self.status().done_at.get(&RepositoryTask::Check).map_or(0, |at| at.0 / DAY_MS);
         let open = self.open().await?;
         let reads_all = self.backups.state().has_new_damage(&self.key);
         let damage = if reads_all && self.work == Work::Repair {
-            // The check would retry each lost pack.
+            // Refresh the index first, or the check would retry each lost pack file.
             open.connection.run(open.repository.refresh_index()).await?;
             self.target.has_new_files.store(true, Ordering::Relaxed);
             open.connection.run(open.repository.check_all()).await?
@@ -141,7 +143,7 @@ impl Job {
         self.report(RepositoryReport::Damage(None)).await
     }
 
-    /// Locks the objects of a bucket. Other targets need nothing.
+    /// Sets S3 object locks on a bucket's objects. Does nothing for other kinds of target.
     pub(super) async fn lock_objects(&self) -> Result<()> {
         let target = self.target.record()?;
         let (connection, _) = self.backups.connect(&self.key.target).await?;
@@ -154,7 +156,8 @@ impl Job {
         self.target.report(TargetReport::Locks(TargetLocks { listed_at, until })).await
     }
 
-    /// The probe sets a partner's lock period. In a bucket, each probe leaves a deleted lock file.
+    /// Extends the target's locks. For a partner city, the probe does that. In a bucket, this also destroys
+    /// the deleted lock files that each probe leaves behind.
     pub(super) async fn extend_locks(&self) -> Result<()> {
         self.confirm_target(PROBE_AGE_MAX).await?;
         self.lock_objects().await?;
@@ -165,7 +168,8 @@ impl Job {
         Ok(())
     }
 
-    /// Destroys a bucket's deleted files whose locks have ended, and returns the number of the others.
+    /// Permanently removes a bucket's deleted files whose object locks have expired. Returns the number that
+    /// are still locked.
     async fn destroy_deleted(&self, remote: &Remote, name: RepositoryName) -> Result<u64> {
         let Remote::Bucket(bucket) = remote else { return Ok(0) };
         let lock_s = lock_period_s(self.target.record()?.settings.retention);
@@ -179,7 +183,8 @@ impl Job {
         }
     }
 
-    /// Returns when to look again, if locks still retain data. Only the first call needs the project's key.
+    /// Erases the repository. Returns when to check again, if locks still retain data. Only the first call
+    /// needs the project's key.
     async fn erase(&self) -> Result<Option<Timestamp>> {
         let (is_first, name) = (self.status().locked_until.is_none(), repository_name(self.key.project));
         if is_first && self.has_key() {

@@ -39,7 +39,7 @@ use tokio::sync::OnceCell;
 
 use crate::{audit::Archive, chunks::Engines, proposer::Proposer, vault::Vaults};
 
-/// In the data directory.
+/// Name of restic's working directory, inside the data directory.
 pub const WORKSPACE: &str = "backup-cache";
 
 /// The parts of a node that backups and restores use. Cheap to clone.
@@ -51,7 +51,7 @@ pub struct Backups {
     pub vaults: Arc<Vaults>,
     pub audit: Option<Arc<Archive>>,
     pub data_dir: PathBuf,
-    /// Empty until a target is used.
+    /// restic's working directory, opened when a target is first used.
     pub(crate) workspace: Arc<OnceCell<Workspace>>,
     pub(crate) tests: Arc<setup::Tests>,
     pub(crate) activities: Arc<job::Activities>,
@@ -75,7 +75,8 @@ impl Backups {
     }
 }
 
-/// Removes restic's temporary files, so a member of a city must use [`Backups::workspace`] instead.
+/// Opens restic's working directory. This removes its temporary files, which running jobs may need, so a
+/// member of a city must use [`Backups::workspace`] instead.
 pub async fn open_workspace(data_dir: &Path) -> io::Result<Workspace> {
     let directory = data_dir.join(WORKSPACE);
     tokio::task::spawn_blocking(move || Workspace::open(&directory, &directory)).await?

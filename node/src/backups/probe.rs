@@ -27,12 +27,13 @@ use crate::secrets::Unreadable;
 
 const INTERVAL: Duration = Duration::from_secs(600);
 const RETRY: Backoff = Backoff { first: Duration::from_secs(5), longest: INTERVAL };
-/// How often the state is examined for a request.
+/// How often to check the state for a requested probe.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A refused connection fails sooner, and so does ssh's attempt to connect.
+/// A probe that fails after this long counts as hung. A refused connection and ssh's connect timeout both
+/// fail sooner.
 const HUNG_AFTER: Duration = Duration::from_secs(60);
 
-/// What the jobs of one target share on this node.
+/// State shared by the jobs of one target on this node.
 pub(super) struct TargetHandle {
     pub(super) backups: Backups,
     pub(super) name: Name,
@@ -42,7 +43,7 @@ pub(super) struct TargetHandle {
     last: Mutex<Option<Probed>>,
 }
 
-/// A change of these makes probes and paused jobs due.
+/// A target's last request time and its settings. When either changes, probes and paused jobs become due.
 pub(super) type Trigger = (Timestamp, TargetSettings);
 
 pub(super) fn trigger(target: &BackupTarget) -> Trigger {
@@ -69,7 +70,7 @@ impl TargetHandle {
             == (&other.identity, &other.location, &other.credentials)
     }
 
-    /// The target's present record.
+    /// The target's current record.
     pub(super) fn record(&self) -> Result<BackupTarget> {
         let target = self.backups.state().backups.targets.get(&self.name).cloned();
         target.filter(|it| self.is_for(it)).with_context(|| message::unknown_target(&self.name).english())
@@ -96,7 +97,8 @@ impl TargetHandle {
         }
     }
 
-    /// The target's fault, according to a probe that is younger than `age_max`. The state has that result afterwards.
+    /// Returns the target's fault, if any, from a probe younger than `age_max`. Also records that result in
+    /// the state.
     pub(super) async fn probe(&self, age_max: Duration) -> Result<Option<TargetFault>> {
         let mut last = self.last.lock().await;
         let (target, me) = (self.record()?, self.backups.proposer.me());
@@ -114,12 +116,14 @@ impl TargetHandle {
         *last = Some(probed.clone());
         let target = self.record()?;
         let stored = target.reach.get(&me).map(|it| it.fault.as_ref());
-        // The state clips the text, so only a new result is compared by it.
+        // The state truncates the fault's text, so comparing it could always differ. Compare the text only
+        // for a new probe result.
         let has_kind = stored.map(|it| it.map(|it| it.kind)) == Some(probed.fault.as_ref().map(|it| it.kind));
         if !has_kind || (is_new && stored != Some(probed.fault.as_ref())) {
             self.report(TargetReport::Reach(probed.fault.clone())).await?;
         }
-        // A folder can be one server's own disk and another's mount, so only one node reports this.
+        // Only one node reports the protection, because nodes could disagree: a folder can be a local disk on
+        // one server and a mount on another.
         let city = RepositoryKey { target: self.name.clone(), project: None };
         if let Some(protection) = probed.protection
             && is_new
@@ -132,11 +136,12 @@ impl TargetHandle {
         Ok(probed.fault)
     }
 
-    /// `pause`: the one after the previous probe, if that failed.
+    /// Probes the target. `pause` is the delay after the previous probe, if that one failed.
     async fn measure(&self, target: &BackupTarget, pause: Option<Duration>) -> Probed {
         let mut started = Instant::now();
         let mut found = self.attempt(&target.settings).await;
-        // A fault raises a warning and ends this node's jobs, so one failure is not enough.
+        // Confirm a first failure with another attempt, because a fault raises a warning and cancels this
+        // node's jobs.
         if found.is_err() && pause.is_none() && target.is_reached_by(self.backups.proposer.me()) {
             sleep(RETRY.first).await;
             started = Instant::now();
@@ -164,7 +169,8 @@ impl TargetHandle {
         self.backups.state().backups.lineage.recovery.as_ref() == Some(&self.name)
     }
 
-    /// A paused or awaited target is only read, and its protection is not determined.
+    /// Makes one probe attempt. A target that is paused, or needed by a pending recovery, is only read, so
+    /// its protection is not determined.
     async fn attempt(&self, settings: &TargetSettings) -> Result<Option<TargetProtection>> {
         let (connection, target) = self.backups.connect(&self.name).await?;
         revive_identity(&self.backups, &self.name, &connection).boxed().await?;
@@ -195,7 +201,7 @@ fn classify(error: &anyhow::Error, duration: Duration, pause: Duration) -> (Targ
     match error.downcast_ref::<Error>() {
         Some(Error::Full(_)) => (TargetFaultKind::Full, pause),
         Some(Error::Unreachable(_)) if duration >= HUNG_AFTER => (TargetFaultKind::Hung, pause),
-        // A NAS may lock an account after a few failed logins.
+        // Do not retry a refused login early, because a NAS may lock the account after a few failures.
         Some(Error::LoginRefused(_)) => (TargetFaultKind::Unreachable, INTERVAL),
         _ => (TargetFaultKind::Unreachable, pause),
     }

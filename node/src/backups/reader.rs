@@ -33,7 +33,7 @@ use super::{
 };
 use crate::secrets::Unreadable;
 
-/// A head is ready once its replicas are.
+/// Timeout for a volume's head to become ready, which requires its replicas to be ready.
 const HEAD_READY_WITHIN: Duration = Duration::from_secs(120);
 
 pub struct NodeRestores(pub Backups);
@@ -63,7 +63,8 @@ fn target_error(error: Error) -> io::Error {
     io::Error::new(if is_temporary { io::ErrorKind::HostUnreachable } else { io::ErrorKind::Other }, error)
 }
 
-/// A server that has just started is locked for a moment.
+/// Converts an error. A missing city's secret becomes `HostUnreachable`, because it is temporary on a server
+/// that has just started.
 fn node_error(error: anyhow::Error) -> io::Error {
     let is_locked = error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked);
     let kind = if is_locked { io::ErrorKind::HostUnreachable } else { io::ErrorKind::Other };
@@ -109,7 +110,7 @@ impl BackupReader for RepositoryReader {
 }
 
 impl Snapshot {
-    /// Ends at the first error, or when the relay is refused.
+    /// Wraps a read so that it ends at the first error, or when the relay is refused.
     fn supervised<T: Send + 'static>(
         &self,
         items: BoxStream<'static, engine::Result<T>>,
@@ -130,7 +131,7 @@ impl Snapshot {
         }
     }
 
-    /// A new project has no key yet.
+    /// Waits until a project's key is available. A new project does not have one yet.
     async fn await_key(&self, key: KeyName) -> io::Result<()> {
         self.repository.backups.password(Some(key.project)).await.map(drop).map_err(node_error)
     }

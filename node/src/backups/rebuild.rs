@@ -24,14 +24,15 @@ use super::{
 };
 use crate::secrets;
 
-/// A stored format. The public key itself would let a target's owner forge a backup that the code opens.
+/// Derives the label of a recovery key. This is a stored format. Using the public key itself would let a
+/// target's owner forge a backup that the recovery code opens.
 fn label_of(recovery_key: PublicKey) -> String {
     Digest(Sha256::new_with_prefix("scp recovery label").chain_update(recovery_key.0).finalize().into())
         .to_string()
 }
 
-/// Stores the password of the city's repository for the recovery code of `state`, unless the last entry has it, and removes the
-/// entries that no backup needs.
+/// Stores the password of the city's repository in the target, encrypted for the recovery code in `state`,
+/// unless the newest entry already has it. Removes the entries that no backup needs.
 pub async fn store_recovery_key(backups: &Backups, target: &Target, state: &State) -> Result<()> {
     let recovery_key = state.keys.dealing.as_ref().context("the city has no recovery code")?.recovery_key;
     let (label, entries) = (label_of(recovery_key), target.recovery().snapshots().await?.snapshots);
@@ -39,7 +40,7 @@ pub async fn store_recovery_key(backups: &Backups, target: &Target, state: &Stat
         let password = backups.password(None).await?.parse::<Digest>().ok();
         let sealed = password.and_then(|it| scp_keys::seal_key(it, recovery_key));
         let blob = SealedBlob { label, sealed: sealed.context("the recovery code's key is invalid")?.0 };
-        // The entry is the last one also after a correction of the clock.
+        // Date the new entry after the previous one, even if the clock has been set back.
         let time = entries.last().map_or(state.time, |it| state.time.max(it.time.plus_ms(1000)));
         return Ok(target.store_sealed(&blob, time).await?);
     }
@@ -52,7 +53,8 @@ pub async fn store_recovery_key(backups: &Backups, target: &Target, state: &Stat
     Ok(())
 }
 
-/// None: the catalog may lack a backup, or nothing may be deleted now.
+/// Returns the time of the oldest backup of the city's state. Returns `None` if the catalog may be
+/// incomplete, or nothing may be deleted now.
 fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
     let identity = target.id().to_string();
     let (name, _) = state.backups.targets.iter().find(|(_, it)| it.access.identity == identity)?;
@@ -61,7 +63,8 @@ fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
     repository.catalog.values().map(|it| it.backup.at).min()
 }
 
-/// An entry serves the backups up to the next entry. A rebuild can put an earlier code in force again.
+/// Finds the label of a recovery key that no backup needs any more. An entry covers the backups up to the
+/// next entry. A label can recur, because a rebuild can reactivate an earlier recovery code.
 fn unused_label(entries: &[Snapshot], oldest_state: Timestamp) -> Option<&str> {
     let (past, needed) = entries.split_at(entries.iter().rposition(|it| it.time <= oldest_state)?);
     past.iter()
@@ -69,7 +72,7 @@ fn unused_label(entries: &[Snapshot], oldest_state: Timestamp) -> Option<&str> {
         .find(|label| needed.iter().all(|it| it.tag("label") != Some(*label)))
 }
 
-/// Returns whether the location retains deleted files.
+/// Undeletes a repository's deleted files. Returns whether the location retains deleted files at all.
 async fn revive(connection: &Connection, repository: RepositoryName) -> engine::Result<bool> {
     match &connection.remote {
         Remote::None => return Ok(false),
@@ -79,7 +82,8 @@ async fn revive(connection: &Connection, repository: RepositoryName) -> engine::
     Ok(true)
 }
 
-/// Revives the repository that identifies a target: on request, or if no server of a rebuilt city has reached that target yet.
+/// Undeletes the repository that identifies a target, if that was requested, or if no server of a rebuilt
+/// city has reached the target yet.
 pub(super) async fn revive_identity(
     backups: &Backups,
     name: &Name,
@@ -98,7 +102,8 @@ fn may_write(state: &State, key: &RepositoryKey) -> bool {
 }
 
 impl Job {
-    /// Prepares a repository of the lost city for its first listing. Does nothing for any other.
+    /// Prepares a repository inherited from the lost city for its first listing. Does nothing for other
+    /// repositories.
     pub(super) async fn take_over(&self) -> Result<()> {
         let (state, key) = (self.backups.state(), &self.key);
         if !state.is_inherited(key) {
@@ -112,7 +117,7 @@ impl Job {
                 open.repository.break_locks().await?;
                 if is_revived { open.repository.rebuild_index().await } else { Ok(()) }
             };
-            // A full or read-only target can still be restored from.
+            // Tolerate a failure, because restoring from a full or read-only target must still work.
             tolerate(open.connection.run(repair).await, "the lost city's locks and index remain")?;
             self.renew_locks(&open.connection).await?;
         }
@@ -134,7 +139,7 @@ impl Job {
         Ok(())
     }
 
-    /// Revives the deleted files of a repository, if an administrator has requested that.
+    /// Undeletes a repository's deleted files, if an administrator has requested that.
     pub(super) async fn undelete(&self) -> Result<()> {
         if !self.backups.state().awaits_revival(&self.key) {
             return Ok(());
@@ -152,7 +157,7 @@ impl Job {
         self.report(RepositoryReport::Revived).await
     }
 
-    /// Revived files keep their old dates, so all locks of a bucket have to be extended.
+    /// Extends all object locks of a bucket, because undeleted files keep their old lock dates.
     async fn renew_locks(&self, connection: &Connection) -> Result<()> {
         if matches!(connection.remote, Remote::Bucket(_)) {
             self.target.report(TargetReport::Locks(TargetLocks::default())).await?;
@@ -161,7 +166,8 @@ impl Job {
         Ok(())
     }
 
-    /// Omits the snapshots that the storage has received after their city was compromised, whatever time they state.
+    /// Drops the snapshots that reached the storage after their city was compromised, whatever time the
+    /// snapshots themselves claim.
     pub(super) async fn trusted(&self, mut snapshots: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
         let state = self.backups.state();
         let own = state.city.as_ref().map(|it| it.id);
@@ -181,7 +187,8 @@ impl Job {
         Ok(snapshots)
     }
 
-    /// Records the snapshots that a listing could not adopt, so that no recovery takes an older backup without a warning.
+    /// Records the snapshots that could not be added to the catalog, so that a recovery warns before it falls
+    /// back to an older backup.
     pub(super) async fn report_skipped(&self, skipped: &[Snapshot]) -> Result<()> {
         let services = self.key.project.map(|it| self.backups.state().backup_services(it));
         for service in services.unwrap_or_default() {
@@ -205,7 +212,7 @@ impl Backups {
     }
 }
 
-/// Fails only if another try may succeed.
+/// Ignores an error unless a retry may succeed.
 fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine::Result<T> {
     result.or_else(|error| match error {
         Error::Unreachable(_) => Err(error),
@@ -217,14 +224,15 @@ fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine:
     })
 }
 
-/// The projects in the newest backup of the city. The restored state may be older, or from a target that leaves some out.
+/// Lists the projects in the newest backup of the city. The restored state may lack some, because it may be
+/// older, or come from a target that omits projects.
 async fn saved_projects(
     open: &OpenRepository,
     snapshots: &[Snapshot],
 ) -> engine::Result<Vec<ProjectPassword>> {
     let Some(newest) = snapshots.iter().rfind(|it| city_of(it).is_some()) else { return Ok(Vec::new()) };
     let json = open.repository.open(newest.id).await?.read_file(PASSWORDS).await?;
-    // The parser's error could quote a password.
+    // Drop the parser's error, because it could quote a password.
     serde_json::from_slice(&json).map_err(|_| Error::Failed(format!("{PASSWORDS} is invalid")))
 }
 

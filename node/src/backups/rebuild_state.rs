@@ -42,11 +42,11 @@ use crate::{
     secrets,
 };
 
-/// In the data directory.
+/// Name of the scratch directory in the data directory.
 const SCRATCH: &str = "rebuild";
 
 pub struct FoundState {
-    /// It expects the recovery from `target`.
+    /// The state, prepared for the recovery from `target`.
     pub state: State,
     pub target: Name,
     pub snapshot: Digest,
@@ -54,7 +54,7 @@ pub struct FoundState {
     pub warnings: Vec<String>,
 }
 
-/// The files are named by their positions in `names`.
+/// Fetched audit files, which are named by their positions in `names`.
 pub struct FetchedAudit {
     directory: TempDir,
     names: Vec<String>,
@@ -68,7 +68,7 @@ struct Search<'a> {
     warnings: Vec<String>,
 }
 
-/// `export` is read only if the request has no address.
+/// Reads the backup. `export` is read only if the request has no address.
 pub async fn read(
     daemon: &Daemon,
     request: &LocalRebuild,
@@ -154,7 +154,8 @@ async fn unpack(
     let path = folder.display().to_string();
     let unpack = move || {
         let unpacked = export::unpack(&mut export, &folder, as_of);
-        // A client that is still sending would see a broken connection instead of the response.
+        // Read the rest of the upload. Otherwise a client that is still sending would see a broken connection
+        // instead of the response.
         let drained = std::io::copy(&mut export, &mut std::io::sink());
         unpacked.and_then(|limit| drained.map(|_| limit))
     };
@@ -192,7 +193,8 @@ impl Search<'_> {
         )
     }
 
-    /// A damaged backup is skipped with a warning. One that needs another code is not: that code may be at hand.
+    /// Finds the newest backup of the state. A damaged backup is skipped with a warning. A backup that needs
+    /// a different recovery code is not skipped, because the administrator may have that code.
     async fn newest_state(
         &mut self,
         repository: &Repository,
@@ -222,7 +224,7 @@ impl Search<'_> {
                 }
                 read => read?,
             };
-            // restic's time has no fraction of a second.
+            // Use the time from the manifest, because restic's time has only whole seconds.
             let at = Time(About::of(backup.manifest())?.backup.at);
             if self.to.is_some_and(|to| at.0 > to.0) {
                 continue;
@@ -242,7 +244,7 @@ impl Search<'_> {
         bail!(other_code.unwrap_or(format!("the target has no intact backup of the city's state{damage}")))
     }
 
-    /// The backups may have been copied or mounted elsewhere.
+    /// Updates a target's location, because the backups may have been copied or mounted elsewhere.
     fn relocate(&mut self, access: &mut TargetAccess, location: TargetLocation) {
         match (&access.location, &location) {
             (TargetLocation::Sftp { host_keys: old, .. }, TargetLocation::Sftp { host_keys: new, .. }) => {

@@ -20,7 +20,7 @@ use super::{
     settings,
 };
 
-/// Covers the round in which a node notices that its lease has ended.
+/// Extra wait after a lease expires, because its holder notices that only in its next round.
 const LEASE_MARGIN: Duration = Duration::from_secs(10);
 
 impl Job {
@@ -39,7 +39,8 @@ impl Job {
         self.save_items(items).await
     }
 
-    /// Shipments need a successful backup first. During a long run, this job therefore also makes those backups.
+    /// Lists the databases whose logs are due to be shipped. Log shipping needs a successful backup first, so
+    /// while a long backup run is in progress, this job makes those backups too.
     fn shipments(&self) -> Vec<(Subject, Option<BackupTicket>)> {
         let (state, now, run) = (self.backups.state(), self.backups.now(), self.activity_of(Work::Backups));
         let (mut items, mut shipped) = (Vec::new(), Vec::new());
@@ -64,7 +65,8 @@ impl Job {
         if state.may_send_backups(&self.key, me, self.backups.now()) {
             return Ok(());
         }
-        // The previous worker may be cut off while it initializes the repository. The city's is initialized with the target.
+        // Wait out the lease of the previous worker, which may be cut off but still initializing this
+        // repository. The city's repository is exempt, because it is initialized with the target.
         let repository = state.backups.repositories.get(&self.key).filter(|_| self.key.project.is_some());
         if repository.is_some_and(|it| it.catalog.is_empty() && it.status.worker.is_some()) {
             sleep(LEASE + LEASE_MARGIN).await;
@@ -73,7 +75,7 @@ impl Job {
     }
 
     async fn save_items(&self, items: Vec<(Subject, Option<BackupTicket>)>) -> Result<()> {
-        // After one item has waited for the target in vain, the others fail immediately.
+        // Once one item has timed out on the target, fail the remaining items immediately.
         let mut stalled: Option<Error> = None;
         for (item, ticket) in items {
             self.show(item, 0);
@@ -87,7 +89,7 @@ impl Job {
                 self.target.probe(Duration::ZERO).await?;
             }
             stalled = cause.filter(|it| matches!(it, Error::Unreachable(_)));
-            // The items stay due for a node that reaches the target.
+            // Record no failure, so that the items stay due for a node that can reach the target.
             if !self.is_permitted() {
                 return Err(error);
             }
@@ -100,11 +102,11 @@ impl Job {
     }
 }
 
-/// Saves one item.
+/// Backs up one object into a restic snapshot.
 pub(super) struct Saver<'a> {
     pub(super) job: &'a Job,
     pub(super) item: Subject,
-    /// None: a log shipment.
+    /// `None` when only shipping a database's log.
     pub(super) ticket: Option<BackupTicket>,
 }
 
@@ -134,7 +136,8 @@ impl Saver<'_> {
         entries
     }
 
-    /// The snapshot whose unchanged files are not read again: the newest, and of the same chain if there is one.
+    /// Chooses restic's parent snapshot, whose unchanged files are not read again: the newest snapshot,
+    /// preferably of the same chain.
     pub(super) fn parent(&self, about: &About) -> Option<Digest> {
         let (state, start) = (self.job.backups.state(), about.backup.chain.as_ref().map(|it| it.started_at));
         let earlier = self.earlier(&state).into_iter();
@@ -171,7 +174,8 @@ impl Saver<'_> {
         })
     }
 
-    /// Reports a snapshot. With an error in `completeness`, the snapshot is listed, and the item still fails.
+    /// Reports a snapshot to the state. If `completeness` is an error, the snapshot enters the catalog, but
+    /// the item's backup still counts as failed.
     pub(super) async fn finish(&self, entry: CatalogEntry, completeness: Result<()>) -> Result<()> {
         let ticket = self.ticket.filter(|_| completeness.is_ok());
         self.job.report(RepositoryReport::Saved { ticket, entry }).await?;

@@ -34,16 +34,18 @@ use super::{
 };
 use crate::{freshness::is_caught_up, services::Service};
 
-/// Outlasts an election on slow disks.
+/// Duration of a backup worker's lease. It is longer than a Raft election on slow disks.
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
-/// Planning scans the city. It also follows each change of the backup tables, and the end of each job.
+/// Interval of periodic planning, which scans the city. Planning also follows each change of the backup
+/// tables and the end of each job.
 const PLAN_INTERVAL: Duration = Duration::from_secs(10);
 const JOB_RETRY: Backoff = Backoff::from_millis(5_000, 300_000);
-/// Longer than the 30 minutes for which the lock of a lost server blocks a repository.
+/// Delay before a failure is shown. It exceeds the 30 minutes for which a restic lock left by a lost server
+/// blocks a repository.
 const FAILURE_SHOWN_AFTER: Duration = Duration::from_secs(40 * 60);
 
-/// None stands for the city's repository.
+/// Identifies a job. A project of `None` stands for the city's repository.
 type JobId = (Option<ProjectId>, Work);
 
 pub struct BackupService {
@@ -51,7 +53,7 @@ pub struct BackupService {
     fresh: watch::Receiver<Option<Instant>>,
     applied: watch::Receiver<u64>,
     workers: BTreeMap<Name, Worker>,
-    /// As of the last round.
+    /// The backup tables as of the last round.
     tables: BackupTables,
 }
 
@@ -62,13 +64,13 @@ struct Worker {
     monitor: AbortOnDropHandle<()>,
     running: BTreeMap<JobId, AbortOnDropHandle<Result<()>>>,
     records: BTreeMap<JobId, Record>,
-    /// None: planning is due.
+    /// When work was last planned; `None` if planning is due.
     planned: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Record {
-    /// None: the interval does not apply.
+    /// When the job last started; `None` if the interval does not apply.
     started: Option<Instant>,
     failure: Option<Failure>,
 }
@@ -169,7 +171,8 @@ impl Worker {
         id.1.is_permitted(state, &self.key(id), self.target.backups.proposer.me(), now)
     }
 
-    /// Records the jobs that have ended, and cancels those that must. A cancelled job keeps its slot until it has ended.
+    /// Collects the jobs that have ended, and cancels those that are no longer permitted. A cancelled job
+    /// keeps its slot until it has ended.
     fn reap(&mut self, state: &State, now: Timestamp) {
         for (id, mut task) in std::mem::take(&mut self.running) {
             let Some(joined) = (&mut task).now_or_never() else {
@@ -255,12 +258,13 @@ impl Worker {
     }
 }
 
-/// Those of the due jobs that start now. The city's repository needs no slot, so that large projects do not delay it.
+/// Selects which due jobs start now. Jobs of the city's repository are exempt from the concurrency limit, so
+/// that large projects do not delay them.
 fn admit(mut running: Vec<JobId>, due: &[JobId]) -> Vec<JobId> {
     let (earlier, mut unlisted) = (running.len(), Vec::new());
     for &(project, work) in due {
         let is_blocked = running.iter().any(|it| it.0 == project && work.waits_for(it.1));
-        // The listing decides which backups still exist.
+        // A project's backups wait for its `Index` job, whose listing determines which backups still exist.
         if is_blocked || (work == Work::Backups && unlisted.contains(&project)) {
             continue;
         }

@@ -7,7 +7,8 @@ use scp_state::State;
 use super::Backups;
 use crate::secrets::{self, Unreadable};
 
-/// The settings of an item and of all that it needs. Secrets are in plain text, so the repository's password suffices to read them.
+/// Serialises the settings of an item and of the objects that it depends on. Secrets are in plain text, so
+/// the repository's password suffices to read them.
 pub async fn of(backups: &Backups, state: &State, item: Subject) -> Result<Vec<u8>> {
     let mut settings = state.settings_to_back_up(item).context("it was deleted meanwhile")?;
     let (keyring, key) = (backups.keyring(), secret::key_of(state.project_of(item)));

@@ -22,7 +22,8 @@ use super::{
 const REPLY_WITHIN: Duration = Duration::from_millis(1500);
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const RESULT_RETAINED: Duration = Duration::from_secs(600);
-/// A lock cannot be shortened. It delays an erasure, and pruned data takes space for this long.
+/// Maximum object lock period. It is limited because a lock cannot be shortened: it delays an erasure, and
+/// pruned data occupies space for this long.
 const LOCK_MS_MAX: u64 = 90 * DAY_MS;
 
 type Outcome = Result<TargetFindings, String>;
@@ -57,7 +58,7 @@ impl Backups {
         self.state().vault_at(location).map_or(lock_period_s(retention), |(_, vault)| vault.settings.keep_s)
     }
 
-    /// Starts or polls a test. None: it is still running.
+    /// Starts or polls a test. Returns `None` while it is still running.
     pub async fn test(&self, test: &TargetTest) -> Option<Outcome> {
         timeout(REPLY_WITHIN, self.outcome_of(test)).await.ok()
     }
@@ -93,7 +94,7 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
         TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } | TargetLocation::Partner { .. } => {}
     }
     let connection = backups.connect_location(&location, &credentials, None).await?;
-    // A requested revival may be waiting for these credentials.
+    // Undelete first: a requested undelete may have been waiting for these credentials.
     let known = backups.state().backups.targets.clone();
     let name = known.iter().find(|(_, it)| it.access.location == location).map(|it| it.0.clone());
     if let Some(name) = name {
@@ -108,7 +109,7 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
     Ok(TargetFindings { location, identity: target.map(|it| it.id().to_string()), protection })
 }
 
-/// None: the location is not a target.
+/// Returns `None` if the location is not a target.
 async fn discover(connection: &Connection) -> Result<Option<Target>> {
     if let Remote::Bucket(bucket) = &connection.remote {
         let Some(status) = bucket.inspect().await? else { return Ok(None) };
@@ -134,7 +135,7 @@ async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Res
     {
         let probed = connection.run(target.probe()).await;
         return match probed {
-            // A full target must accept a shorter retention.
+            // Accept a full target, or its retention could never be shortened.
             Ok(_) | Err(Error::Full(_)) => Ok(target),
             Err(error) => Err(error.into()),
         };

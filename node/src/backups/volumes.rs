@@ -26,19 +26,21 @@ use crate::{
     volume_capture::{self, Captured},
 };
 
-/// Each attempt briefly holds the guest's writes.
+/// Backoff between attempts to capture a volume, because each attempt briefly blocks the guest's writes.
 const RETRY: Backoff = Backoff::from_millis(500, 30_000);
-/// Covers the start of a head, and the end of a migration.
+/// How long to retry after a capture was refused. It is long enough for a volume's head to start, or a
+/// migration to end.
 const REFUSED_WAIT_MAX: Duration = Duration::from_secs(15);
-/// A backup to a hung target releases its replica within this time.
+/// How long to wait for a replica that another reader is using. A backup to a hung target releases its
+/// replica within this time.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(600);
-/// A VM's node reports a change of the firmware's stores twice a second.
+/// How long to wait for a VM's firmware changes to reach the state. Its node reports them twice a second.
 const FIRMWARE_DELAY: Duration = Duration::from_secs(1);
 
 const _: () = assert!(SEGMENT_BYTES == scp_volume::SEGMENT_BYTES);
 
 struct Capture {
-    /// From just after the instant.
+    /// The state from just after the instant of the capture.
     state: Arc<State>,
     at: Timestamp,
     consistency: Option<SnapshotConsistency>,
@@ -83,7 +85,8 @@ impl Saver<'_> {
     }
 }
 
-/// Requests the digests of segments only in the regions that have changed since `parent`.
+/// Builds a volume's map of segment digests. Requests digests only for the regions that have changed since
+/// `parent`.
 pub(crate) async fn map_of(
     repository: &Repository,
     parent: Option<Digest>,
@@ -127,7 +130,8 @@ async fn capture_with_retries(backups: &Backups, item: Subject) -> Result<Captur
     }
 }
 
-/// Omits only volumes that were never placed, because a restore takes a missing volume for such a one.
+/// Lists the item's volumes. Omits only those that were never placed, because a restore treats a missing
+/// volume as never placed.
 fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
     state.saved_object(item).context("it was deleted")?;
     let mut ids: Vec<ResourceId> = match item {
@@ -179,7 +183,8 @@ fn has_live_head(state: &State, ids: &[ResourceId]) -> bool {
     heads.any(|head| state.nodes.get(&head.node).is_some_and(Node::is_up))
 }
 
-/// A head on a server that is cut off may still write.
+/// Whether nothing can have written to the volumes between the two states, because they had no head. A head
+/// counts even if its server is cut off, since it may still write.
 fn had_no_head(before: &State, after: &State, ids: &[ResourceId]) -> bool {
     ids.iter().all(|id| {
         let both = before.storage.volumes.get(id).zip(after.storage.volumes.get(id));

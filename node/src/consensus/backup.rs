@@ -38,33 +38,33 @@ use crate::{
     services::Service,
 };
 
-/// Format of what follows the first line.
+/// Format version of the data after the first line.
 const VERSION: u16 = 1;
 const ABOUT_BYTES_MAX: usize = 4 << 10;
 const SALT_BYTES: usize = 16;
-/// What is sealed as something else does not open as a backup.
+/// Encryption context, so that data encrypted for another purpose cannot be decrypted as a backup.
 const SEALED_AS: &str = "city";
 
-/// Backups that a node keeps.
+/// Number of backups that a node keeps.
 pub const KEPT: usize = scp_model::erasure::STATE_BACKUPS_KEPT;
-/// How often a node looks whether one is due.
+/// Interval at which a node checks whether a backup is due.
 const INTERVAL: Duration = Duration::from_secs(3600);
-/// So much stays free on the disk.
+/// Disk space that must stay free.
 pub const FREE_BYTES_MIN: u64 = 512 << 20;
 const ENDING: &str = ".backup";
 
-/// What a backup says of itself.
+/// A backup's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
     pub city: Name,
     /// The state's time.
     pub made_at: Timestamp,
     pub index: u64,
-    /// Release of the program that wrote it.
+    /// Release of the program that wrote the backup.
     pub software: String,
 }
 
-/// Why a file is not a backup that can be used.
+/// Why a file is not a usable backup.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadBackup {
     #[error("this file is no backup of a city")]
@@ -92,7 +92,7 @@ pub fn write(state: &State, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-/// The same for whom has the passphrase only.
+/// Encodes a backup of the state, encrypted with the passphrase.
 pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>> {
     let (state, salt) = (state.clone(), rand::random());
     let made = tokio::task::spawn_blocking(move || {
@@ -107,11 +107,12 @@ pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>
 }
 
 fn key(passphrase: &str, salt: &[u8; SALT_BYTES]) -> Result<Digest, String> {
-    // The file does not record the cost, so it must not follow that of logins.
+    // Use fixed parameters, not those for logins: the backup file does not record them, so they must never
+    // change.
     password::key(PasswordCost { memory_kib: 64 << 10, passes: 3, lanes: 4 }, passphrase, salt).map(Digest)
 }
 
-/// Reads a backup, encrypted or not, and checks all of it.
+/// Reads and fully verifies a backup, which may be encrypted.
 pub async fn read(backup: Bytes, passphrase: Option<String>) -> Result<(About, State), BadBackup> {
     let plain = match backup.strip_prefix(ENCRYPTED_BACKUP.as_bytes()) {
         Some(sealed) => Bytes::from(opened(sealed, passphrase.unwrap_or_default()).await?),
@@ -133,7 +134,7 @@ async fn opened(sealed: &[u8], passphrase: String) -> Result<Vec<u8>, BadBackup>
     match sealed::open(&key, SEALED_AS, &mut sealed, &mut plain).await {
         Ok(()) => Ok(plain),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged(&"its end is missing")),
-        // Its first piece opens with the right passphrase.
+        // If even the first block fails to decrypt, the passphrase is wrong.
         Err(_) if plain.is_empty() => Err(BadBackup::Passphrase),
         Err(error) => Err(damaged(&error)),
     }
@@ -161,12 +162,12 @@ fn read_about(from: &mut dyn Read) -> Result<About, BadBackup> {
     codec::decode(VERSION, &frame, ABOUT_BYTES_MAX).map_err(|error| BadBackup::Damaged(error.to_string()))
 }
 
-/// Where a node keeps them.
+/// The directory in which a node stores these backups.
 pub fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("backups")
 }
 
-/// Keeps one of each day on which something changed.
+/// Service that keeps one backup of the state for each day on which it changed.
 pub struct CityBackups {
     pub data_dir: PathBuf,
     pub published: Published,
@@ -191,19 +192,20 @@ impl Service for CityBackups {
     }
 }
 
-/// Bytes that are free on the disk.
+/// Returns the free space on the disk, in bytes.
 fn free(data_dir: &Path) -> Result<u64> {
     let disk = rustix::fs::statvfs(data_dir)?;
     Ok(disk.f_bavail * disk.f_frsize)
 }
 
-/// Writes one, unless there is one of today or nothing has changed since the last. `free`: bytes on the disk.
+/// Writes a backup, unless today's exists or nothing has changed since the last one. `free` is the free disk
+/// space in bytes.
 pub fn keep_todays(dir: &Path, state: &State, free: u64) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(state.time.0) * 1_000_000)?;
     let path = dir.join(format!("{}{ENDING}", at.date()));
     let mut kept = kept(dir)?;
-    // Those with a later date were written earlier, by a clock that was ahead.
+    // Treat backups with a future date as the oldest: they were written earlier, when the clock was ahead.
     kept.sort_by_key(|other| *other <= path);
     let newest = kept.last().and_then(|newest| read_about(&mut fs::File::open(newest).ok()?).ok());
     if path.exists() || newest.is_some_and(|newest| newest.index == state.index) {
@@ -219,7 +221,7 @@ pub fn keep_todays(dir: &Path, state: &State, free: u64) -> Result<()> {
     Ok(())
 }
 
-/// The oldest first.
+/// The stored backups, oldest first.
 fn kept(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let files = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path()));
     let mut files = files.collect::<io::Result<Vec<_>>>()?;
@@ -228,7 +230,7 @@ fn kept(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whole or not at all, and readable by root alone.
+/// Writes a backup file atomically, readable only by root.
 fn write_file(path: &Path, state: &State) -> Result<()> {
     let written = replace_with(path, Readers::Owner, |file| {
         let mut file = io::BufWriter::new(file);

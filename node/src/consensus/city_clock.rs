@@ -33,22 +33,24 @@ use crate::{
     wire::{self, GetClock},
 };
 
-/// Clocks that are further apart are not both good. Far more than NTP leaves, or servers that join may have.
+/// Maximum offset between two clocks that both count as correct. It is far more than the error under NTP, or
+/// the offset allowed for a joining server.
 pub const OFF_MS_MAX: u64 = 30_000;
-/// From there on the city's time is set back. What is less goes by.
+/// If the city's time is ahead of the clocks by more than this, it is set back. With a smaller lead, the
+/// clocks are left to catch up.
 const TIME_AHEAD_MS_MAX: u64 = 600_000;
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the own clock is looked at: did it jump?
+/// Interval at which the local clock is checked for jumps.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// As many as there are voters at most.
+/// Maximum number of nodes to query, which is the maximum number of voters.
 const ASKED_MAX: usize = 6;
-/// A node that hears hardly anybody after its start goes by its own clock from then on.
+/// A node that reaches hardly any other for this long after its start uses its own clock from then on.
 const ALONE_FOR: Duration = Duration::from_secs(10);
 /// The first proposals after a start wait this long for the clock's confirmation, which usually takes milliseconds.
 const FIRST_PROPOSAL_WAIT: Duration = Duration::from_secs(2);
 
-/// A clock that others have confirmed.
+/// A clock that other nodes have confirmed.
 pub struct CityClock {
     own: Arc<dyn Clock>,
     known: Mutex<Known>,
@@ -57,15 +59,16 @@ pub struct CityClock {
 
 #[derive(Default)]
 struct Known {
-    /// The city's time at a moment.
+    /// The city's confirmed time, and the instant at which it was valid.
     confirmed: Option<(Timestamp, Instant)>,
-    /// The time of the last command, when this node first had something to propose.
+    /// The time of the last applied command, and the instant at which this node first had something to
+    /// propose.
     begun: Option<(Timestamp, Instant)>,
     /// When this node first had something to propose.
     first_proposal: Option<Instant>,
-    /// How far the own clock is ahead of it; 0 when it is good.
+    /// How far the local clock is ahead of the city's time, or 0 if it is correct.
     ahead_ms: i64,
-    /// Whether most nodes were asked for that.
+    /// Whether a majority of the nodes took part in the confirmation.
     by_most: bool,
 }
 
@@ -80,7 +83,7 @@ impl CityClock {
         Self { own, known: Mutex::default(), is_confirmed: watch::Sender::new(false) }
     }
 
-    /// The city's time; by the own clock, until it is confirmed.
+    /// Returns the city's time, or the local clock's until that is confirmed.
     pub fn now(&self) -> Timestamp {
         match self.known().confirmed {
             Some((time, at)) => time.plus_ms(millis(at.elapsed())),
@@ -92,7 +95,7 @@ impl CityClock {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This server's clock, good or not: what others ask for.
+    /// This server's raw clock, right or wrong, which is what other nodes request.
     pub fn own(&self) -> Timestamp {
         self.own.now()
     }
@@ -101,13 +104,14 @@ impl CityClock {
         *self.is_confirmed.borrow()
     }
 
-    /// Until it is confirmed, but no longer than that.
+    /// Waits until the clock is confirmed, for at most `within`.
     pub async fn confirmed(&self, within: Duration) {
         let mut is_confirmed = self.is_confirmed.subscribe();
         let _ = tokio::time::timeout(within, is_confirmed.wait_for(|is_confirmed| *is_confirmed)).await;
     }
 
-    /// Without a confirmation, [`Self::bounded`] dates a proposal back to the last command, however long ago that was.
+    /// Waits briefly for the clock to be confirmed. Otherwise [`Self::bounded`] would date a proposal back to
+    /// the last command, however long ago that was.
     pub async fn ready_to_propose(&self, state: &State) {
         if state.city.is_some() && !self.is_confirmed() {
             let first = *self.known().first_proposal.get_or_insert_with(Instant::now);
@@ -115,13 +119,13 @@ impl CityClock {
         }
     }
 
-    /// How far this server's clock is ahead of the city's time; 0 when it is good.
+    /// How far this server's clock is ahead of the city's time, or 0 if it is correct.
     pub fn ahead_ms(&self) -> i64 {
         self.known().ahead_ms
     }
 
-    /// The time that a proposal is to have which was made at `time`: none that is later than a majority confirms, or, until
-    /// it has, than what follows from the last command.
+    /// Caps the timestamp of a proposal made at `time`. The cap is the time that a majority has confirmed or,
+    /// until then, the time extrapolated from the last command.
     pub fn bounded(&self, time: Timestamp, state: &State) -> Timestamp {
         if state.city.is_none() {
             return time;
@@ -132,7 +136,8 @@ impl CityClock {
         time.min(latest.plus_ms(millis(at.elapsed())))
     }
 
-    /// `own`: what this server's clock said, or would have said now had it not jumped meanwhile.
+    /// Records a confirmed clock offset. `own` is what this server's clock would show now if it had not
+    /// jumped meanwhile.
     fn confirm(&self, own: Timestamp, off_ms: i64, by_most: bool) {
         let off_ms = if scp_mutant::on("own-clock-trusted") { 0 } else { off_ms };
         let time = Timestamp(own.0.saturating_add_signed(off_ms));
@@ -181,7 +186,8 @@ pub async fn keep(proposer: Proposer, stop: CancellationToken) {
     }
 }
 
-/// The own clock, read once: it may jump while others are asked.
+/// One reading of the local clock. The clock is read only once, because it may jump while other nodes are
+/// queried.
 #[derive(Clone, Copy)]
 struct Reading {
     time: Timestamp,
@@ -210,13 +216,15 @@ async fn compare(proposer: &Proposer, may_be_alone: bool) {
     let mut pending: FuturesUnordered<_> =
         asked.into_iter().map(async |node| (node, off_ms(proposer, node, own).await)).collect();
     let mut answers = Vec::new();
-    // A node that is known to be down would delay the confirmation by its timeouts; it is awaited only for a quorum.
+    // Wait for a node that is known to be down only if a quorum needs it, because its timeouts would delay
+    // the confirmation.
     while awaited > 0 || !has_quorum(&answers) {
         let Some((node, off)) = pending.next().await else { return };
         awaited -= usize::from(is_up(node));
         answers.extend(off.map(|off| (node, off)));
     }
-    // Most of those that could be asked. Whoever hears nobody learns nothing new of the time.
+    // Require most of the nodes that could be queried. A node that hears from no other learns nothing new
+    // about the time.
     let by_most = answers.len() + 1 > state.nodes_up().count().min(ASKED_MAX + 1) / 2;
     if !by_most && (proposer.clock.is_confirmed() || !may_be_alone) {
         return;
@@ -234,8 +242,9 @@ async fn off_ms(proposer: &Proposer, node: NodeId, own: Reading) -> Option<i64> 
     i64::try_from(i128::from(time.0) - i128::from(own.now().0)).ok()
 }
 
-/// A node whose certificate seems to have run out, by a wrong clock, can only have it renewed. The new one says when it was
-/// made; so does that of a node of the release before.
+/// Queries a node's time, falling back to a certificate renewal. If a wrong clock makes our certificate seem
+/// expired, a renewal is the only request allowed. The new certificate shows its time of issue, even if a
+/// node of the previous release issued it.
 async fn ask(transport: &dyn Transport, node: NodeId) -> Option<Timestamp> {
     if let Ok(time) = wire::call(transport, node, GetClock {}, ASK_TIMEOUT).await {
         return Some(time);
@@ -245,8 +254,9 @@ async fn ask(transport: &dyn Transport, node: NodeId) -> Option<Timestamp> {
     Some(Certificate::parse(&renewed).ok()?.issued_at())
 }
 
-/// What has to be added to the own clock, of which the others are so far ahead (its own 0 is among them); 0 when it is
-/// good. `passed` is the city's time on the same scale: a clock far behind it is wrong, unless most are.
+/// Computes the correction for the local clock; 0 if it is accurate. `offs` has how far each clock is ahead
+/// of the local one, including its own 0. `passed` is the city's time as such an offset: a clock far behind
+/// it is wrong, unless a majority agrees with that clock.
 fn agreed(mut offs: Vec<i64>, passed: i64) -> i64 {
     let bound = OFF_MS_MAX.cast_signed();
     offs.sort_unstable();
@@ -257,7 +267,8 @@ fn agreed(mut offs: Vec<i64>, passed: i64) -> i64 {
     if off.abs() <= bound { 0 } else { off }
 }
 
-/// A city that was begun with a clock that was ahead, or was carried along by one, is set back once its clocks are right.
+/// Sets the city's time back once the clocks are right, if a clock that was ahead founded the city or
+/// advanced its time.
 async fn correct_time(proposer: &Proposer) {
     let (state, now) = (proposer.published.state(), proposer.clock.now());
     let leads = proposer.raft.status().borrow().role == Role::Leader;

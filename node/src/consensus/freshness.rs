@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a confirmation that we are up to date is worth. A node that was cut off longer than this
-/// may have lost its VMs to another, and starts nothing until it knows better.
+/// How long a confirmation that this node is up to date stays valid. A node that is cut off for longer starts
+/// nothing until it is confirmed again, because its VMs may have moved to another node.
 const CAUGHT_UP_FOR: Duration = Duration::from_secs(3);
 
 /// Whether this node may act on the state that it has.
@@ -20,7 +20,7 @@ pub fn is_caught_up(fresh: &watch::Receiver<Option<Instant>>) -> bool {
     fresh.borrow().is_some_and(|at| at.elapsed() <= CAUGHT_UP_FOR)
 }
 
-/// Keeps `fresh` at the moment as of which all is known here.
+/// Keeps `fresh` set to the latest instant at which this node was known to be up to date.
 pub async fn keep(raft: Raft, fresh: watch::Sender<Option<Instant>>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -33,7 +33,7 @@ pub async fn keep(raft: Raft, fresh: watch::Sender<Option<Instant>>, stop: Cance
             Ok(at) => {
                 fresh.send_replace(Some(at));
             }
-            // Woken all the same: that the old confirmation has run out is news, too.
+            // Notify receivers anyway, because they must also notice that the old confirmation has expired.
             Err(_) => fresh.send_modify(|_| ()),
         }
     }

@@ -9,7 +9,8 @@ use scp_raft::Role;
 use super::leader::propose;
 use crate::{live::LiveNodes, proposer::Proposer, services::Service};
 
-/// Long enough for a purge to show in the gossiped free space, which is measured and received every two seconds.
+/// Interval between checks for full disks. It is long enough for a purge to show in the gossiped free space,
+/// which is measured and received every two seconds.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct TrashRelief {

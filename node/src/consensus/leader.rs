@@ -35,19 +35,22 @@ use crate::{
     wire::Proposed,
 };
 
-/// The scheduler is asked at least this often; a death is noticed at this resolution.
+/// The scheduler runs at least this often; a node's death is noticed at this resolution.
 pub const ROUND: Duration = Duration::from_millis(200);
-/// Between the beginnings of two rounds, so that a busy log does not call for one at each of its entries.
+/// Minimum interval between the starts of two rounds, so that a busy log does not trigger a round for each
+/// entry.
 const PACE: Duration = Duration::from_millis(10);
-/// Silence from which on the scheduler hears of it: several questions without an answer, so not on every lost
-/// packet.
+/// A node that is silent for this long is reported to the scheduler as suspect. This spans several probes, so
+/// that one lost packet is not enough.
 const SUSPECT_MS: u64 = 1_000;
-/// A node that counts as down and spoke so recently is there: two of its heartbeats to the leader.
+/// A node that is marked down counts as alive again if a message from it arrived within this time, which is
+/// two of its heartbeats to the leader.
 const HEARD_MS: u64 = 500;
-/// What observers get to answer in. Longer would only delay the verdict by those that are dead, too.
+/// Timeout for querying a suspect node's observers. With a longer one, dead observers would only delay
+/// marking the node down.
 const ASK_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The leader's loop of this node.
+/// The loop that this node runs while it is the leader.
 pub struct Leader {
     pub proposer: Proposer,
     pub observer: Observer,
@@ -74,9 +77,11 @@ impl Leader {
                 }
             }
             let leader_since = match since {
-                // It may have been read from a clock that was ahead, and has been corrected since.
+                // Cap the stored time at now: it may come from a clock that was ahead, and has been corrected
+                // since.
                 Some((known, at)) if known == term => at.min(self.now()),
-                // What the leader before committed last may not be applied here yet; nothing is planned without it.
+                // In a new term, wait until the previous leader's last commits are applied here before
+                // planning anything.
                 Some(_) | None => tokio::select! {
                     () = stop.cancelled() => return,
                     known = self.proposer.raft.linearizable() => match known {
@@ -111,12 +116,13 @@ impl Leader {
         self.proposer.clock.now()
     }
 
-    /// Until something is applied that the scheduler would see.
+    /// Waits until a change is applied that matters to the scheduler.
     async fn machines_change(&self, before: &State, applied: &mut watch::Receiver<u64>) {
         while applied.changed().await.is_ok() && self.proposer.published.state().has_machines_of(before) {}
     }
 
-    /// Adds the missing holds to this round's copy of the state, and returns the commands that replicate them.
+    /// Delays the evacuation of nodes that went down in a city-wide outage. Adds the holds to this round's
+    /// copy of the state, and returns the commands that replicate them.
     fn hold_evacuations(&self, state: &mut State, now: Timestamp) -> Vec<Command> {
         let contact = self.contact.borrow();
         let down =
@@ -137,13 +143,14 @@ impl Leader {
         commands
     }
 
-    /// One round; how many commands took effect.
+    /// Runs one round and returns how many commands took effect.
     async fn round(&self, leader_since: Timestamp) -> usize {
         let state = self.proposer.published.state();
         if self.power.is_of_city() {
             return 0;
         }
-        // What a wrong clock would have planned: to take VMs away from a node that was only restarted.
+        // Do not plan with an unconfirmed clock: a wrong one would take VMs away from a node that was only
+        // restarted.
         if state.city.is_none() || !self.proposer.clock.is_confirmed() {
             return 0;
         }
@@ -166,7 +173,7 @@ impl Leader {
     }
 }
 
-/// Proposes a command of the scheduler; whether it took effect.
+/// Proposes a command of the scheduler. Returns whether it took effect.
 pub(super) async fn propose(proposer: &Proposer, command: Command) -> bool {
     let me = proposer.me();
     let proposal = Proposal {
@@ -191,27 +198,29 @@ pub(super) async fn propose(proposer: &Proposer, command: Command) -> bool {
     }
 }
 
-/// Nodes that count as up and have been silent for a while; with what their observers say of them, once it counts.
+/// Lists the nodes that count as up but have been silent for a while. Includes their observers' reports once
+/// the silence is long enough for those to matter.
 pub async fn suspicions(observer: &Observer, state: &State, silences: &[(NodeId, u64)]) -> Vec<Suspicion> {
     let silent = silences.iter().filter(|(node, silence)| {
         *silence >= SUSPECT_MS && state.nodes.get(node).is_some_and(|node| node.is_up())
     });
     let suspicions = join_all(silent.map(async |(node, silence)| {
-        // Until then nothing follows from what they say; and one that died itself a moment ago, and is waited for,
-        // would hold up the verdicts on all others.
+        // Query the observers only after a long enough silence. Earlier, their reports have no effect, and
+        // waiting for an observer that has just died would delay the verdicts on all other nodes.
         let is_excused = *silence < observer.allowance_ms(*node);
         let is_due = *silence >= SILENCE_LEADER_MS && !is_excused;
         let observers = if is_due { observer.ask(*node, ASK_TIMEOUT).await } else { vec![] };
-        // Read again: while the others were asked, it may have been heard.
+        // Read the silence again: the node may have responded while the others were queried.
         let silence = observer.silence(*node)?;
-        // An excused node remains a suspect, on which nothing is placed.
+        // Cap an excused node's silence, so that it is not marked down. It remains suspect, so nothing is
+        // placed on it.
         let leader_silence_ms = if is_excused { silence.min(SILENCE_LEADER_MS - 1) } else { silence };
         Some(Suspicion { node: *node, evidence: Evidence { leader_silence_ms, observers } })
     }));
     suspicions.await.into_iter().flatten().collect()
 }
 
-/// Nodes that count as down and spoke to us a moment ago.
+/// Returns the nodes that are marked down but were heard a moment ago.
 pub fn heard(observer: &Observer, state: &State) -> BTreeSet<NodeId> {
     let down = state.nodes.values().filter(|node| !node.is_up()).map(|node| node.id);
     let spoke = |node: &NodeId| observer.last_heard(*node).is_some_and(|ms| ms <= HEARD_MS);

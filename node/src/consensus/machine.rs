@@ -21,14 +21,16 @@ use tokio::sync::watch;
 
 use crate::{audit::Archive, release::Release};
 
-/// Version of answers.
+/// Format version of responses.
 pub const ANSWER_VERSION: u16 = 2;
-/// An index and that all is well: most answers. Thousands of them wait at once, on followers for nobody.
+/// Initial buffer size for a response. It fits the most common one, an index and success. It is small because
+/// thousands are pending at once, even on followers, where nothing reads them.
 const ANSWER_ROOM_BYTES: usize = 10;
 /// The largest proposal: a VM with full user data and keys is below 200 KiB, a report batch below 1 MiB.
 pub const PROPOSAL_BYTES_MAX: usize = 4 << 20;
 
-/// Frames of a snapshot that are read ahead; one of no more is read where it is taken in.
+/// Number of snapshot frames that are read ahead. A snapshot with no more frames than this is read on the
+/// calling thread.
 const FRAMES_AHEAD: usize = 4;
 
 /// The latest state, for every reader in this process.
@@ -54,12 +56,12 @@ impl Published {
         self.state.load_full()
     }
 
-    /// Changes whenever something was applied; holds the applied index.
+    /// Returns a receiver of the applied index, which changes whenever an entry is applied.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// Why this program cannot follow its city any more, once that is so.
+    /// Signals why this binary can no longer follow its city, once that happens.
     pub fn too_new(&self) -> watch::Receiver<Option<TooNew>> {
         self.too_new.subscribe()
     }
@@ -70,24 +72,25 @@ impl Published {
     }
 }
 
-/// What Raft applies entries to.
+/// The state machine to which Raft applies entries.
 #[derive(Debug)]
 pub struct Machine {
     state: State,
     published: Published,
     place: Executor,
     release: Release,
-    /// Keeps what is applied.
+    /// Archives the applied entries.
     audit: Option<Arc<Archive>>,
 }
 
 impl Machine {
-    /// A large snapshot is read on a further thread, where there may be one: see [`Executor`].
+    /// Creates the state machine. A large snapshot is read on an extra thread if one is available: see
+    /// [`Executor`].
     pub fn new(published: Published, place: Executor, release: Release) -> Self {
         Self { state: State::default(), published, place, release, audit: None }
     }
 
-    /// The same with an audit log.
+    /// Attaches an audit log to the state machine.
     pub fn audited(self, audit: Option<Arc<Archive>>) -> Self {
         Self { audit, ..self }
     }
@@ -99,8 +102,8 @@ impl Machine {
     }
 }
 
-/// A proposal as an entry of the log, as it is written at a level of the city. The log has its own checksums, as all have
-/// that carry it.
+/// Encodes a proposal as a log entry for the given format level. No checksum is added, because the log and
+/// its transports have their own.
 pub fn to_entry(level: Level, proposal: &Proposal) -> Result<Vec<u8>, codec::CodecError> {
     if level == Level::FIRST && matches!(proposal.actor, Actor::User(_, Some(_))) {
         let actor = proposal.actor.without_address();
@@ -113,7 +116,7 @@ pub fn to_entry(level: Level, proposal: &Proposal) -> Result<Vec<u8>, codec::Cod
     codec::to_versioned(level.entry_version(), proposal, codec::ROOM_BYTES)
 }
 
-/// An answer as Raft carries it back.
+/// Decodes an answer that Raft returned.
 pub fn from_answer(bytes: &[u8]) -> Result<Answer, codec::CodecError> {
     codec::from_versioned(ANSWER_VERSION, bytes)
 }
@@ -127,14 +130,15 @@ impl scp_raft::Machine for Machine {
         }
         let proposal: Proposal =
             codec::from_payload(payload).expect("a committed entry of a known version is a proposal");
-        // A command that was decoded is known to this build, but a simulation may be playing an older release.
+        // This build knows every command that it can decode, but a simulation may be acting as an older
+        // release.
         if self.release.known < Level::KNOWN {
             let needed = (self.release.level_of)(&proposal.command);
             if needed > self.release.known {
                 return Err(self.too_old(needed));
             }
         }
-        // The one command that can raise the level, and maybe above what is known here.
+        // This is the only command that can raise the level, possibly above what this build supports.
         let before = matches!(proposal.command, Command::UpdateNode(_)).then(|| self.state.clone());
         let applied = self.state.apply_logged(index, &proposal, payload);
         if let Some(before) = before
@@ -166,7 +170,7 @@ impl scp_raft::Machine for Machine {
             Ok(Ok(head)) if Level::of_snapshot(head.version) > self.release.known => {
                 Err(self.too_old(Level::of_snapshot(head.version)))
             }
-            // What else may be wrong with it shows when it is read.
+            // Any other error is detected when the snapshot is read.
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -190,8 +194,8 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// The state in a snapshot. Of a large one, frames are read on another thread ahead of being taken in; the order in
-/// which they are taken in, and so the state, is the same.
+/// Decodes the state from a snapshot. For a large one, frames are read ahead on another thread. They are
+/// applied in the same order, so the result is the same.
 pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Executor) -> io::Result<State> {
     let mut restore = Restore::default();
     let read_here = if let Executor::Thread = place { FRAMES_AHEAD } else { usize::MAX };
@@ -223,7 +227,7 @@ pub(crate) fn restored(snapshot: &mut dyn io::Read, place: &Executor) -> io::Res
     })
 }
 
-/// One frame off a stream of them; none at its end.
+/// Reads one frame from a stream of frames; `None` at the end.
 pub(crate) fn read_frame(from: &mut dyn io::Read) -> io::Result<Option<Vec<u8>>> {
     let mut frame = vec![0; codec::HEADER_BYTES];
     if from.read(&mut frame[..1])? == 0 {
@@ -236,7 +240,7 @@ pub(crate) fn read_frame(from: &mut dyn io::Read) -> io::Result<Option<Vec<u8>>>
     Ok(Some(frame))
 }
 
-/// A state that no longer changes.
+/// An immutable copy of the state.
 pub(crate) struct Frozen {
     pub(crate) state: State,
     pub(crate) audit: Option<Arc<Archive>>,
@@ -245,7 +249,8 @@ pub(crate) struct Frozen {
 impl MachineSnapshot for Frozen {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
         if let Some(archive) = &self.audit {
-            // Behind a snapshot the log may be dropped, from which the audit log would be completed.
+            // Sync the audit log first. After a snapshot the Raft log may be truncated, and lost audit
+            // entries could no longer be replayed from it.
             archive.synced();
         }
         self.state.frames().try_for_each(|frame| out.write_all(&frame))

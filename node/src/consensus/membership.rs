@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 use crate::proposer::Proposer;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A learner so many entries behind catches up within a round trip or two.
+/// A learner counts as caught up if it is at most this many entries behind, which takes a round trip or two.
 const CAUGHT_UP_ENTRIES: u64 = 200;
 
-/// Keeps the membership right while this node leads.
+/// Maintains the Raft membership while this node is the leader.
 pub async fn keep(proposer: Proposer, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -40,7 +40,7 @@ pub async fn keep(proposer: Proposer, stop: CancellationToken) {
     }
 }
 
-/// The first change that is due.
+/// Makes the first membership change that is due.
 async fn step(proposer: &Proposer, status: &Status) -> Result<(), ChangeError> {
     let state = proposer.published.state();
     let known: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
@@ -68,8 +68,8 @@ async fn step(proposer: &Proposer, status: &Status) -> Result<(), ChangeError> {
     }
 }
 
-/// Proposes to raise the city's level, once no member is behind. One that was removed a moment ago still gets the log, and
-/// may be behind: that waits until the group has let go of it.
+/// Proposes to raise the city's format level once all members support it. Waits until recently removed
+/// members have left the Raft group, because they still receive the log and may not support the level.
 async fn raise_level(proposer: &Proposer, status: &Status) {
     let (state, me) = (proposer.published.state(), proposer.me());
     let mut group = status.voters.union(&status.learners);

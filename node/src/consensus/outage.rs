@@ -21,7 +21,8 @@ use scp_raft::Raft;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Longer than an election on slow disks, and shorter than the 30 s for which spanning tree blocks a port.
+/// Minimum time without a quorum that counts as an outage. It is longer than an election on slow disks, and
+/// shorter than the 30 s for which spanning tree blocks a port.
 const OUTAGE_MIN: Duration = Duration::from_secs(15);
 /// A node that is missing at the end of an outage is marked down within this time, also across further elections.
 const DETECTION: Duration = Duration::from_secs(60);
@@ -31,7 +32,8 @@ const DETECTION: Duration = Duration::from_secs(60);
 pub struct QuorumContact {
     confirmed_at: Option<Instant>,
     outage_ended_at: Option<Instant>,
-    /// The leaders since the last outage. They were seen, whether or not this node observes them.
+    /// The nodes that have been leader since the last outage. They count as seen, even if this node does not
+    /// receive their heartbeats.
     leaders: BTreeSet<NodeId>,
 }
 
@@ -49,7 +51,8 @@ impl QuorumContact {
         self.leaders.extend(leader);
     }
 
-    /// The hold that a node should have and does not have yet. `last_heard_ms` is the age of its last message.
+    /// Returns the hold that should delay a down node's evacuation after an outage, unless the node already
+    /// has it. `last_heard_ms` is the age of the node's last message.
     pub(super) fn missing_hold(
         &self,
         node: &Node,
@@ -80,7 +83,7 @@ pub async fn track(
     stop: CancellationToken,
 ) {
     if raft.last_entry().is_none() {
-        // The first start of a new node is no cold start.
+        // A new node has an empty log. Do not count its first start as the end of an outage.
         contact.send_modify(|contact| contact.confirmed_at = Some(Instant::now()));
     }
     let mut previous = None;

@@ -14,13 +14,15 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::proposer::{Try, attempt_many};
 
-/// Batches in progress: one is being replicated while another travels.
+/// Maximum number of batches in progress: one being replicated while another is in transit.
 const BATCHES_MAX: usize = 2;
-/// Proposals of one batch: as many as one request of the native lane has.
+/// Maximum number of proposals in a batch, equal to the limit of one request of the binary API.
 const BATCH_MAX: usize = 512;
-/// Bytes of one batch, roughly: with one more entry of the largest size it still fits the forward lane.
+/// Approximate size limit of a batch. Even with one more entry of the largest size, the batch fits the
+/// channel that forwards it to the leader.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Proposals that wait for a batch: what Raft takes at once. Beyond it they are refused.
+/// Maximum number of proposals waiting for a batch, equal to what Raft accepts at once. Further ones are
+/// rejected.
 const WAITING_MAX: usize = 4096;
 
 struct Waiting {
@@ -28,7 +30,7 @@ struct Waiting {
     answer: oneshot::Sender<Result<Answer, Try>>,
 }
 
-/// Cheap to clone. Its task ends with the last of them.
+/// Combines proposals into batches. Cheap to clone; its task ends when the last clone is dropped.
 #[derive(Clone)]
 pub struct ProposalBatcher {
     queue: mpsc::Sender<Waiting>,
@@ -41,7 +43,7 @@ impl ProposalBatcher {
         Self { queue }
     }
 
-    /// Proposes once, without repeating, in the company of others.
+    /// Proposes an entry once as part of a batch, without retrying.
     pub async fn attempt(&self, entry: Bytes) -> Result<Answer, Try> {
         let (answer, answered) = oneshot::channel();
         self.queue.try_send(Waiting { entry, answer }).map_err(|_| Try::Never(ClusterError::Overloaded))?;
@@ -54,7 +56,8 @@ async fn gather(raft: Raft, transport: Arc<dyn Transport>, mut waiting: mpsc::Re
     loop {
         let place = places.clone().acquire_owned().await.expect("this semaphore is never closed");
         let Some(first) = waiting.recv().await else { return };
-        // Requests that arrived together are carried out in turns: each gets its own before the batch leaves.
+        // Yield, so that the other requests that arrived together can add their proposals before the batch is
+        // sent.
         tokio::task::yield_now().await;
         let mut bytes = first.entry.len();
         let mut entries = vec![first.entry];
@@ -72,7 +75,7 @@ async fn gather(raft: Raft, transport: Arc<dyn Transport>, mut waiting: mpsc::Re
             let answers = attempt_many(&raft, &*transport, entries).await;
             drop(place);
             for (caller, answer) in callers.into_iter().zip(answers) {
-                // Whoever proposed may have gone.
+                // The proposer may have gone away.
                 let _ = caller.send(answer);
             }
         });

@@ -30,15 +30,15 @@ use crate::{
     wire::{self, CallError, Propose, ProposeMany, Proposed},
 };
 
-/// How long a write is tried in all. A leader lost at the worst moment is replaced in about a second;
-/// a client that waits longer than this wants to know.
+/// Total time for which a write is retried. A lost leader is replaced in about a second, so a longer wait
+/// should be reported to the client.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// One try, so that a leader that hangs does not use up the whole time.
+/// Timeout of one attempt, so that a hung leader does not use up all the time.
 const TRY_TIMEOUT: Duration = Duration::from_secs(4);
-/// Pause between tries unless a new leader is heard of first.
+/// Pause between attempts, unless a new leader becomes known first.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Proposes to, and reads from, the city's one log. Cheap to clone.
+/// Handle for proposing to and reading from the city's log. Cheap to clone.
 #[derive(Clone)]
 pub struct Proposer {
     pub raft: Raft,
@@ -47,20 +47,20 @@ pub struct Proposer {
     pub clock: Arc<CityClock>,
     pub batcher: ProposalBatcher,
     pub release: Release,
-    /// None: this node holds no keys, as in simulations.
+    /// `None` if this node holds no keys, as in simulations.
     pub custody: Option<Arc<scp_keys::Custody>>,
 }
 
-/// Why one try did not give an answer.
+/// Why one attempt got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum Try {
-    /// Worth repeating.
+    /// A retry may succeed.
     #[error("{0}")]
     Again(String),
-    /// The leader does not hold this node to be a member: not yet, or not any more.
+    /// The leader does not consider this node a member: not yet, or no longer.
     #[error("{0}")]
     NotAMember(String),
-    /// Repeating changes nothing.
+    /// A retry would fail in the same way.
     #[error("{0}")]
     Never(ClusterError),
 }
@@ -74,13 +74,13 @@ impl Proposer {
         self.custody.as_ref().map(|custody| custody.keyring()).unwrap_or_default()
     }
 
-    /// Proposes a command of this node's own.
+    /// Proposes a command that originates on this node.
     pub async fn command(&self, actor: Actor, command: Command) -> Result<Answer, ClusterError> {
         let request = RequestId(Uuid::new_v4());
         self.propose(Proposal { request, actor, time: self.clock.now(), command }).await
     }
 
-    /// Has a proposal committed and applied, wherever the leader is.
+    /// Gets a proposal committed and applied, wherever the leader is.
     pub async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
         let mut proposal = proposal;
         let mut entry = self.entry(&proposal).await?;
@@ -92,7 +92,8 @@ impl Proposer {
             }
             let why = match self.batcher.attempt(entry.clone()).await {
                 Ok(answer) => {
-                    // The caller reads its own write from this node.
+                    // Wait until the entry is applied here, so that the caller can read its own write from
+                    // this node.
                     let _ = tokio::time::timeout_at(deadline, self.raft.wait_applied(answer.index)).await;
                     return Ok(answer);
                 }
@@ -106,12 +107,13 @@ impl Proposer {
         }
     }
 
-    /// A proposal as all members read it, with its secrets sealed. Refused when not all of them can.
+    /// Encodes a proposal with its secrets sealed. Fails unless all members can decode it.
     pub async fn entry(&self, proposal: &Proposal) -> Result<Bytes, ClusterError> {
         let mut state = self.published.state();
         let admitted = |state: &State| self.release.admits(&proposal.command, state, self.clock.now());
         if admitted(&state).is_err() {
-            // The level may have risen, and this node may not have heard of it yet.
+            // Catch up with the leader first: the city's format level may have risen without this node
+            // knowing yet.
             let known = self.raft.linearizable().await;
             known.map_err(|error| ClusterError::NoQuorum { why: error.to_string() })?;
             state = self.published.state();
@@ -126,7 +128,7 @@ impl Proposer {
         entry.map(Bytes::from).map_err(|error| internal(&error))
     }
 
-    /// Proposes once, without repeating.
+    /// Proposes once, without retrying.
     pub async fn attempt(&self, entry: Bytes) -> Result<Answer, Try> {
         let leader = self.raft.status().borrow().leader;
         let proposed = match leader {
@@ -137,8 +139,8 @@ impl Proposer {
         judge(proposed)
     }
 
-    /// Has proposals committed and applied, in this order unless some have to be repeated. Each is answered
-    /// by its place.
+    /// Gets proposals committed and applied, in this order unless some have to be retried. The results are in
+    /// the same order.
     pub async fn propose_many(&self, proposals: &[Proposal]) -> Vec<Result<Answer, ClusterError>> {
         let mut answers: Vec<Option<Result<Answer, ClusterError>>> = Vec::with_capacity(proposals.len());
         let mut open: Vec<(usize, Bytes)> = Vec::with_capacity(proposals.len());
@@ -177,13 +179,14 @@ impl Proposer {
         }
         let written = answers.iter().filter_map(|answer| Some(answer.as_ref()?.as_ref().ok()?.index));
         if let Some(index) = written.max() {
-            // The caller reads its own writes from this node.
+            // Wait until the entries are applied here, so that the caller can read its own writes from this
+            // node.
             let _ = tokio::time::timeout_at(deadline, self.raft.wait_applied(index)).await;
         }
         answers.into_iter().map(|answer| answer.expect("the loop ends when every place has one")).collect()
     }
 
-    /// Until something about the agreement changes, at most [`PAUSE`].
+    /// Waits until the Raft status changes, for at most [`PAUSE`].
     async fn pause(&self) {
         let mut status = self.raft.status();
         status.mark_unchanged();
@@ -193,7 +196,7 @@ impl Proposer {
     }
 }
 
-/// Proposes many once, without repeating; answered one by one.
+/// Proposes several entries once, without retrying. Each gets its own result.
 pub(crate) async fn attempt_many(
     raft: &Raft,
     transport: &dyn Transport,
@@ -234,7 +237,8 @@ async fn ask_leader<R: Request>(
     leader: NodeId,
     request: R,
 ) -> Result<R::Reply, Try> {
-    // A leader that is dead answers nothing, and its connection ends long after it was replaced.
+    // Also stop waiting when another leader is elected. The connection to a dead leader times out only much
+    // later.
     let reply = tokio::select! {
         reply = wire::call(transport, leader, request, TRY_TIMEOUT) => reply,
         () = replaced(raft, leader) => return Err(Try::Again(format!("{leader} leads no more"))),
@@ -253,12 +257,12 @@ async fn replaced(raft: &Raft, leader: NodeId) {
     let is_another = |status: &scp_raft::Status| status.leader.is_some_and(|now| now != leader);
     let ended = status.wait_for(is_another).await.is_err();
     if ended {
-        // Agreement ended here: the request has its own end.
+        // Raft has stopped on this node. The request ends by its own timeout.
         std::future::pending().await
     }
 }
 
-/// What an outcome means to who proposed.
+/// Converts the leader's outcome into an answer, or into an error that says whether to retry.
 fn judge(proposed: Proposed) -> Result<Answer, Try> {
     match proposed {
         Proposed::Applied(answer) => {
@@ -274,12 +278,12 @@ fn judge(proposed: Proposed) -> Result<Answer, Try> {
     }
 }
 
-/// Writes on this node, which has to be the leader.
+/// Proposes an entry on this node, which must be the leader.
 pub async fn propose_here(raft: &Raft, entry: Bytes) -> Proposed {
     outcome(raft.write(entry).await)
 }
 
-/// Writes many on this node, which has to be the leader; answered one by one.
+/// Proposes several entries on this node, which must be the leader. Each gets its own result.
 pub async fn propose_many_here(raft: &Raft, entries: Vec<Bytes>) -> Vec<Proposed> {
     let count = entries.len();
     match raft.write_many(entries).await {

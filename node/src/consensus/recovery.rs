@@ -31,12 +31,12 @@ use crate::{
     wire::{self, GetLastEntry},
 };
 
-/// A node that is there answers within this, also when it is busy.
+/// Time within which a live node responds, even when it is busy.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// To elect itself takes a moment.
+/// Time allowed for the node to elect itself, which takes a moment.
 const LEADS_WITHIN: Duration = Duration::from_secs(30);
 
-/// Who is left, and what they have.
+/// Reports which nodes remain, and what data they have.
 pub async fn look(member: &Member) -> LocalRecovery {
     let (raft, me) = (&member.proposer.raft, member.proposer.me());
     let state = member.proposer.published.state();
@@ -51,7 +51,8 @@ pub async fn look(member: &Member) -> LocalRecovery {
     let (nodes, agreed) = tokio::join!(join_all(nodes), raft.linearizable());
     let city = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
     let has_answered = |node: &&LocalRemaining| node.is_voter && node.last_entry.is_some();
-    // Where most voters are there they agree again by themselves, whatever keeps them from it now.
+    // If most voters respond, no forced recovery is needed: they will regain a quorum by themselves, whatever
+    // prevents it now.
     let can_agree = agreed.is_ok() || nodes.iter().filter(has_answered).count() * 2 > voters.len();
     let answers =
         |id: &NodeId| nodes.iter().any(|node| node.last_entry.is_some() && node.node == id.to_string());
@@ -65,7 +66,7 @@ async fn last_entry(member: &Member, node: NodeId) -> Option<(u64, u64)> {
     wire::call(&*member.proposer.transport, node, GetLastEntry {}, ANSWERS_WITHIN).await.ok()?
 }
 
-/// Whether the city is to go on with what this server has. Gives those that do not answer.
+/// Checks whether the city may be recovered from this server's log. Returns the nodes that do not respond.
 pub async fn check(member: &Member) -> Result<Vec<NodeId>, LifeError> {
     let left = look(member).await;
     let refused = |why: String, remedy: String| Err(LifeError::NotRecovered { why, remedy });
@@ -123,7 +124,8 @@ pub async fn leads(member: &Member) -> Result<()> {
     Ok(())
 }
 
-/// Declares dead whoever is lost and has been silent since then. Nobody else is left who could have heard of them.
+/// Marks the `lost` nodes as down if they have been silent since `since`. No other node remains whose
+/// observations could be consulted.
 pub async fn give_up(member: &Member, lost: Vec<NodeId>, since: Instant) -> Result<()> {
     let (proposer, me) = (&member.proposer, member.proposer.me());
     tokio::time::sleep_until(since + Duration::from_millis(SILENCE_MS_MIN)).await;
@@ -139,7 +141,7 @@ pub async fn give_up(member: &Member, lost: Vec<NodeId>, since: Instant) -> Resu
         let silence = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let evidence = Evidence { leader_silence_ms: silence, observers: vec![(me, Some(silence))] };
         let command = Command::MarkNodeDown(MarkNodeDown { node, evidence });
-        // Refused: it is known to be down.
+        // A rejection means that the node is already marked down.
         if let Err(refused) = proposer.command(Actor::Local(me), command).await?.result {
             tracing::debug!(%node, %refused, "a lost server is not declared dead");
         }

@@ -49,23 +49,25 @@ use crate::{
     wire::{self, Opening},
 };
 
-/// How often treaties and links are looked at: a suspended one ends within this, and what replication takes.
+/// Interval at which treaties and links are checked. A suspended treaty's link closes within this time plus
+/// the replication delay.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Beyond the other side's own limit for an answer to begin.
+/// Timeout for the start of another city's response. It exceeds that city's own request timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
-/// A dial that has not succeeded by then gets company by the next address.
+/// Delay after which the next address is dialled in parallel with a dial that has not succeeded yet.
 const HEAD_START: Duration = Duration::from_millis(300);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Another node of this city opens a stream within this, or is passed over.
+/// Timeout for another node of this city to open a stream, after which that node is skipped.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
-/// How often a city is asked where its servers are.
+/// How often a partner city is queried for its servers' addresses.
 const TENDED_EVERY: Duration = Duration::from_secs(30);
 
-/// The same while it does not answer.
+/// Interval between attempts while the other city does not respond.
 const RETRIED_EVERY: Duration = Duration::from_secs(5);
-/// A link is reported as cut after this: longer than the other city needs to elect a leader, and that leader to dial.
+/// A link is reported as cut after being down for this long. That is longer than the other city needs to
+/// elect a leader and reconnect.
 const CUT_AFTER_MS: u64 = 20_000;
-/// Of the reason for a cut link, which the other city may have chosen.
+/// Maximum length of the reason for a cut link. It is limited because the text may come from the other city.
 const WHY_CHARACTERS_MAX: usize = 300;
 
 /// A request to another city: a `POST` if it has a body.
@@ -74,14 +76,15 @@ struct Outgoing {
     body: Option<Bytes>,
 }
 
-/// The links of one node.
+/// This node's links to other cities.
 pub struct Cities {
     mesh: OnceLock<Mesh>,
     proposer: OnceLock<Proposer>,
-    /// It holds the city, and so this: let go of when the node ends.
+    /// The API's router. It holds a reference back to this object, so it is cleared when the node stops, to
+    /// break the cycle.
     router: ArcSwapOption<Router>,
     links: Mutex<BTreeMap<ResourceId, Vec<CityLink>>>,
-    /// The cities that did not answer the leader's last question.
+    /// The cities that did not respond to the leader's last request.
     cut: Mutex<BTreeMap<ResourceId, CutLink>>,
 }
 
@@ -109,7 +112,7 @@ pub struct TreatyLinks {
 }
 
 impl TreatyLinks {
-    /// Has cut links shown in `scpctl status`.
+    /// Reports cut links, so that `scpctl status` shows them.
     pub fn reporting_to(self, contacts: Arc<Contacts>) -> Self {
         Self { contacts: Some(contacts), ..self }
     }
@@ -153,19 +156,19 @@ impl Service for TreatyLinks {
 }
 
 impl Cities {
-    /// Serves other cities, and asks them, from now on.
+    /// Starts serving and querying other cities.
     pub fn open(&self, mesh: Mesh, proposer: Proposer, router: Router) {
-        // Each is set once in the life of a member.
+        // Each is set only once in the life of a member.
         let _ = (self.mesh.set(mesh), self.proposer.set(proposer));
         self.router.store(Some(Arc::new(router)));
     }
 
-    /// Has other cities connect again, so that they see this node's new certificate.
+    /// Makes other cities reconnect, so that they see this node's new certificate.
     pub fn reconnect(&self) {
         self.links_but(&BTreeSet::new()).iter().for_each(|link| link.close("this city has replaced its CA"));
     }
 
-    /// Answers no city any more.
+    /// Stops serving other cities.
     pub fn close(&self) {
         self.router.store(None);
     }
@@ -174,7 +177,7 @@ impl Cities {
         self.proposer.get().map(|proposer| proposer.published.state())
     }
 
-    /// A node of another city came. Returns when the link has ended.
+    /// Serves an incoming link from another city's node. Returns when the link has closed.
     pub async fn serve(self: Arc<Self>, link: CityLink) {
         let Some((state, proposer)) = self.state().zip(self.proposer.get()) else {
             return link.close("this node is starting");
@@ -192,7 +195,7 @@ impl Cities {
         }
     }
 
-    /// Holds a link and answers what comes over it, until it ends.
+    /// Keeps a link and serves its requests until it closes.
     async fn keep(self: Arc<Self>, treaty: ResourceId, link: CityLink) {
         lock(&self.links).entry(treaty).or_default().push(link.clone());
         while let Some(stream) = link.accept().await {
@@ -211,13 +214,13 @@ impl Cities {
         links.retain(|_, links| !links.is_empty());
     }
 
-    /// A link that can be used now.
+    /// Returns an open link for the treaty, if there is one.
     pub fn open_link(&self, treaty: ResourceId) -> Option<CityLink> {
         let links = lock(&self.links).get(&treaty)?.clone();
         links.into_iter().find(|link| link.is_open() && !self.close_if_outdated(treaty, link))
     }
 
-    /// A new link, to whichever address answers first.
+    /// Opens a new link to whichever address responds first.
     async fn dial(self: &Arc<Self>, treaty: ResourceId, spec: &Treaty) -> Result<CityLink, String> {
         let mesh = self.mesh.get().ok_or("this node is starting")?;
         let most = if scp_mutant::on("one-address-dialed") { 1 } else { usize::MAX };
@@ -240,12 +243,13 @@ impl Cities {
         Err(if refusals.is_empty() { "no address is known".into() } else { refusals.join("; ") })
     }
 
-    /// Asks another city, and gives its answer as it comes.
+    /// Sends a request to another city, and returns the response as a stream.
     pub async fn ask(self: &Arc<Self>, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
         self.request(Outgoing { question, body: None }).await
     }
 
-    /// The same with a body. The request must be idempotent: it may arrive twice.
+    /// Sends a request with a body to another city. The request must be idempotent, because it may arrive
+    /// twice.
     pub async fn post(
         self: &Arc<Self>,
         question: CityQuestion,
@@ -275,7 +279,8 @@ impl Cities {
         let question = &outgoing.question;
         if let Some(link) = self.open_link(question.treaty) {
             let answer = send_over(&link, outgoing).await;
-            // A link to a lost server seems open for some seconds. Questions change nothing, so another one can be asked.
+            // A link to a dead server still looks open for some seconds. After a failure it is safe to try
+            // another server, because queries change nothing.
             if answer.is_ok()
                 || !self.is_in_force(question.treaty)
                 || scp_mutant::on("lost-server-is-lost-city")
@@ -283,7 +288,8 @@ impl Cities {
                 return answer;
             }
         }
-        // A backup has thousands of requests, and each would wait for a dial to a city that takes none.
+        // For requests with a body, try another node's link before dialling. A backup makes thousands of
+        // them, and each would wait for a dial to a city that accepts no connections.
         if outgoing.body.is_some()
             && let Some(stream) = self.through_others(state, question.treaty).await
             && let Ok(answer) = send(stream, outgoing).await
@@ -301,7 +307,8 @@ impl Cities {
         state.spec_of::<Treaty>(treaty).is_some_and(|treaty| treaty.is_in_force(proposer.clock.now()))
     }
 
-    /// A stream over a link of another node of this city, the leader's first: it keeps one.
+    /// Opens a stream over the link of another node of this city. The leader is tried first, because it keeps
+    /// a link open.
     async fn through_others(&self, state: &State, treaty: ResourceId) -> Option<Duplex> {
         let proposer = self.proposer.get().filter(|_| !scp_mutant::on("links-not-shared"))?;
         let opening = wire::pack(&Opening::City { treaty }).ok()?;
@@ -318,12 +325,14 @@ impl Cities {
         None
     }
 
-    /// The service that keeps a link for each treaty in force, on the leader, and closes the links of all others.
+    /// Returns the service that keeps a link open, on the leader, for each treaty in force, and closes the
+    /// links of all other treaties.
     pub fn service(self: Arc<Self>) -> TreatyLinks {
         TreatyLinks { cities: self, tended: BTreeMap::new(), contacts: None }
     }
 
-    /// Closes a link that only the CA of an earlier treaty vouched for, and returns whether it did.
+    /// Closes a link whose peer is certified only by the CA of an earlier treaty. Returns whether it was
+    /// closed.
     fn close_if_outdated(&self, treaty: ResourceId, link: &CityLink) -> bool {
         let Some(state) = self.state() else { return false };
         let treaty = state.spec_of::<Treaty>(treaty);
@@ -339,7 +348,8 @@ impl Cities {
         links.iter().filter(|(treaty, _)| !kept.contains(treaty)).flat_map(|(_, all)| all.clone()).collect()
     }
 
-    /// Has a link with a city, and asks it where its servers are: all may have moved since the treaty was signed.
+    /// Maintains a link with a city, and queries its servers' addresses, because they may all have changed
+    /// since the treaty was signed.
     async fn tend(self: Arc<Self>, treaty: ResourceId) {
         let question = CityQuestion { treaty, path: "/healthz".into(), headers: HeaderMap::new() };
         let Some(since) = self.proposer.get().map(|proposer| proposer.clock.now()) else { return };
@@ -383,7 +393,7 @@ impl Cities {
         let spec = Spec::Treaty(noted);
         let change =
             Command::ChangeResource(Box::new(ChangeResource { id, basis: resource.generation, spec }));
-        // Refused when an administrator changed it meanwhile: the next round sees it as it is then.
+        // Rejected if an administrator changed the treaty meanwhile. The next round sees the new version.
         if let Err(error) = proposer.command(Actor::Leader(proposer.me()), change).await {
             tracing::debug!(%error, city = %resource.name, "the new addresses of a city were not noted");
         }
@@ -394,7 +404,8 @@ fn internal(why: &str) -> ClusterError {
     ClusterError::Internal { why: why.into() }
 }
 
-/// Where the link ends meanwhile, the error is why it did: the other city may have said so.
+/// Sends a request over a link. If the link closes meanwhile, the error is the close reason, which may come
+/// from the other city.
 async fn send_over(link: &CityLink, outgoing: &Outgoing) -> Result<http::Response<Body>, String> {
     match async { send(link.open().await?, outgoing).await }.await {
         Err(_) if !link.is_open() => Err(link.closed().await),
@@ -402,7 +413,7 @@ async fn send_over(link: &CityLink, outgoing: &Outgoing) -> Result<http::Respons
     }
 }
 
-/// One question on a stream of its own.
+/// Sends one query on its own stream.
 async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body>, String> {
     let Outgoing { question, body } = outgoing;
     let shaken = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
@@ -424,7 +435,7 @@ async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body
     Ok(answer.map(Body::new))
 }
 
-/// Answers the one question of a stream.
+/// Serves the single request of a stream.
 async fn answer(stream: Duplex, router: Router, treaty: ResourceId, address: SocketAddr) {
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(FromCity(treaty));

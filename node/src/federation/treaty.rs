@@ -11,7 +11,7 @@ use scp_model::{CityId, Country, Name, Timestamp};
 use scp_state::treaty::{self, Signatory, Signed, SignedTreaty};
 pub use scp_state::treaty::{Party, TreatyError, offer};
 
-/// Keeps a signature from being any other thing that a node signs.
+/// Domain separator, which keeps a treaty signature from being valid for anything else that a node signs.
 const DOMAIN: &[u8] = b"scp treaty 1\0";
 
 /// The city that signs, with one of its nodes.
@@ -21,7 +21,7 @@ pub struct Signer<'a> {
     pub id: CityId,
     pub country: Country,
     pub addresses: Vec<SocketAddr>,
-    /// The user.
+    /// The user who signs.
     pub by: &'a str,
     pub now: Timestamp,
 }

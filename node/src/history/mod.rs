@@ -41,12 +41,12 @@ use self::store::Store;
 use crate::{chunks::Engines, proposer::Proposer, services::Service};
 
 const STEP_MS: u64 = HistoryRange::Hour.step_s() * 1000;
-/// Old files are looked for once an hour.
+/// Old files are pruned once an hour.
 const PRUNE_EVERY_ROUNDS: u64 = HistoryRange::Hour.steps();
-/// A disk that hangs takes no more threads than this.
+/// Maximum number of reader threads, which bounds what a hung disk can block.
 const READERS_MAX: usize = 4;
 
-/// The records, and the last sample.
+/// This node's metrics history, and its latest sample.
 pub struct History {
     data_dir: PathBuf,
     store: Store,
@@ -78,7 +78,7 @@ impl History {
     }
 }
 
-/// The service that samples.
+/// The service that samples metrics.
 pub struct Sampler {
     history: Arc<History>,
     proposer: Proposer,
@@ -97,7 +97,7 @@ impl Sampler {
 
 impl Service for Sampler {
     const NAME: &str = "history";
-    /// Longer than a step: a retry between two steps would count one twice.
+    /// Retry delay. It is longer than a sampling step, because an earlier retry would record one step twice.
     const RETRY: Duration = Duration::from_millis(2 * STEP_MS);
 
     async fn reconcile(&mut self) -> Result<()> {
@@ -123,7 +123,7 @@ impl Service for Sampler {
             history.store.record(at_s, &rows)
         });
         match written.await? {
-            // `scpctl status` has a warning of its own for that.
+            // Ignore a full disk: `scpctl status` has its own warning for that.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
             {
@@ -140,7 +140,7 @@ impl Service for Sampler {
     }
 }
 
-/// Gauges as they are, and counters as their rates since the reading before.
+/// Builds a row from two readings: gauges unchanged, and counters as rates since the previous reading.
 fn row(object: Object, before: Option<&(Instant, Reading)>, now: &(Instant, Reading)) -> Row {
     let value = |column: usize, nature: Nature| {
         let value = (*now.1.get(column)?)?;

@@ -6,10 +6,10 @@ use scp_cluster::history::Reading;
 
 /// `USER_HZ`, which is the same on all architectures that Debian has.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// The unit of `/proc/diskstats`, whatever the disk's own is.
+/// The sector size in `/proc/diskstats`, regardless of the disk's real sector size.
 const SECTOR_BYTES: f64 = 512.0;
 
-/// In the order of the measures of a node.
+/// Reads the values in the order of a node's measures.
 pub(super) fn read(data_dir: &Path) -> Reading {
     let text = |name: &str| fs::read_to_string(Path::new("/proc").join(name)).unwrap_or_default();
     let is_hardware = |class: &str, name: &str| Path::new(class).join(name).join("device").exists();
@@ -23,7 +23,8 @@ pub(super) fn read(data_dir: &Path) -> Reading {
         memory(&text("meminfo")),
         space,
         disks(&text("diskstats"), |name| is_hardware("/sys/block", name)),
-        // Tunnels and bridges carry the same packets again. A container has only virtual interfaces.
+        // Count only physical interfaces, because tunnels and bridges carry the same packets again. Fall back
+        // to virtual ones, which are all that a container has.
         network(&interfaces, |name| is_hardware("/sys/class/net", name))
             .or_else(|| network(&interfaces, |name| name != "lo")),
     ];
@@ -38,7 +39,7 @@ fn sum(pairs: impl Iterator<Item = (f64, f64)>) -> Option<(f64, f64)> {
     pairs.reduce(|sum, it| (sum.0 + it.0, sum.1 + it.1))
 }
 
-/// Their busy seconds, and their number. The time of guests is part of `user`.
+/// The processors' busy seconds, and their number. The time of guests is part of `user`.
 fn processors(stat: &str) -> Option<(f64, f64)> {
     let [user, nice, system, _idle, _iowait, irq, softirq] =
         *numbers(stat.strip_prefix("cpu ")?).first_chunk()?;
@@ -46,7 +47,7 @@ fn processors(stat: &str) -> Option<(f64, f64)> {
     Some(((user + nice + system + irq + softirq) / TICKS_PER_SECOND, count as f64))
 }
 
-/// Used and all bytes.
+/// Returns used and total bytes.
 fn memory(meminfo: &str) -> Option<(f64, f64)> {
     let bytes =
         |key: &str| Some(numbers(meminfo.lines().find_map(|line| line.strip_prefix(key))?).first()? * 1024.0);
@@ -54,7 +55,7 @@ fn memory(meminfo: &str) -> Option<(f64, f64)> {
     Some((all - bytes("MemAvailable:")?, all))
 }
 
-/// Bytes read and written.
+/// Returns bytes read and written.
 fn disks(diskstats: &str, counts: impl Fn(&str) -> bool) -> Option<(f64, f64)> {
     sum(diskstats.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -63,7 +64,7 @@ fn disks(diskstats: &str, counts: impl Fn(&str) -> bool) -> Option<(f64, f64)> {
     }))
 }
 
-/// Bytes received and sent.
+/// Returns bytes received and sent.
 fn network(dev: &str, counts: impl Fn(&str) -> bool) -> Option<(f64, f64)> {
     sum(dev.lines().filter_map(|line| {
         let (_, counters) = line.split_once(':').filter(|(name, _)| counts(name.trim()))?;

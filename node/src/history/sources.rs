@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::chunks::Engines;
 
-/// For one object. A healthy source takes milliseconds.
+/// Timeout for one object. A healthy source takes milliseconds.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// For all objects of a kind: well within a step.
+/// Timeout for all objects of a kind, well within one step.
 const SAMPLED_WITHIN: Duration = Duration::from_secs(10);
-/// Of each kind. The agent's ops share libvirt's connection.
+/// Concurrent queries per kind. Limited because the agent's ops share libvirt's connection.
 const ASKED_AT_ONCE: usize = 4;
 const MIB: f64 = (1 << 20) as f64;
 
@@ -69,9 +69,9 @@ async fn volume(engines: &Engines, id: ResourceId) -> Option<Reading> {
 async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) -> Option<Reading> {
     let (databases, status) = (engines.databases.as_ref()?, state.storage.databases.get(&id)?);
     let it = databases.activity(id).await.ok()?;
-    // MariaDB's replicas count what they apply, too.
+    // Count transactions only on the primary, because MariaDB's replicas also count those that they apply.
     let transactions = if status.primary == Some(me) { databases.transactions(id).await.ok() } else { None };
-    // The engine does not count the time for which a replica is disconnected.
+    // Take the larger lag, because the engine's figure omits the time for which a replica is disconnected.
     let lag_ms = it.behind_ms.unwrap_or_default().max(status.members.get(&me)?.health.lag_s * 1000);
     Some(vec![
         Some(it.connections as f64),
@@ -82,7 +82,7 @@ async fn database(engines: &Engines, state: &State, id: ResourceId, me: NodeId) 
     ])
 }
 
-/// What this node's router has served, wherever the instances are.
+/// Samples the traffic that this node's router has served, wherever the instances are.
 async fn apps(engines: &Engines, state: &State) -> Vec<Sample> {
     let Some(apps) = &engines.apps else { return Vec::new() };
     let pools = timeout(ANSWERS_WITHIN, apps.traffic()).await.unwrap_or_default();

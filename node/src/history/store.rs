@@ -18,14 +18,15 @@ use std::{
 use scp_client::v1::HistoryRange;
 use scp_cluster::history::{Object, Row};
 
-/// Their files take 224 MiB. Those that were written longest ago are deleted first.
+/// Maximum number of objects, whose files then take 224 MiB. The least recently written are deleted first.
 pub(super) const OBJECTS_MAX: usize = 4096;
 const SLOT_BYTES: usize = 64;
 const CHECKED_BYTES: usize = SLOT_BYTES - 4;
 const CELL_BYTES: usize = 5;
 const CELLS: usize = 11;
 const KEPT_FOR: Duration = Duration::from_secs(HistoryRange::Week.step_s() * HistoryRange::Week.steps());
-/// The newest steps are written before the oldest have left a query's range.
+/// Extra slots in the ring, so that writing the newest steps does not overwrite old ones that a query still
+/// covers.
 const SPARE_SLOTS: u64 = 2;
 
 /// The mean of a measure's samples in one step, and their number.
@@ -67,7 +68,7 @@ impl Store {
         outcome
     }
 
-    /// The rows of a range from the step `first` on. None at all if the object has no readable file.
+    /// Reads the rows of a range from step `first` on. Returns no rows if the object has no readable file.
     pub(super) fn read(&self, object: Object, range: HistoryRange, first: u64) -> Vec<Row> {
         let (mut bytes, length) = (Vec::new(), HistoryRange::ALL.map(ring_bytes).iter().sum());
         if File::open(self.path(object)).and_then(|file| file.take(length).read_to_end(&mut bytes)).is_err() {
@@ -94,7 +95,7 @@ impl Store {
     }
 }
 
-/// Whatever is there. What stays makes the next write fail, which is reported.
+/// Removes whatever is at `path`. Anything that remains makes the next write fail, which is reported.
 fn remove(path: &Path) {
     let _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
 }

@@ -31,24 +31,26 @@ use crate::{
     wire::{self, Admit},
 };
 
-/// `ZZ` is reserved for private use in ISO 3166-1: a server that does not say where it stands.
+/// The country of a server that states no location. `ZZ` is reserved for private use in ISO 3166-1.
 pub const COUNTRY_UNKNOWN: &str = "ZZ";
 
-/// Room for the admission to be decided and the answer to travel.
+/// Timeout of a forwarded admission: long enough for the decision and the response.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(PROPOSE_TIMEOUT.as_secs() + 2);
 
-/// The group changes within a second of a removal. Well within the join's own patience.
+/// Timeout for the Raft group to release a removed node, which normally takes a second. It is well below the
+/// join's own timeout.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
 
-/// A question to each of them takes two seconds at most, and the join waits for the answer.
+/// Maximum number of nodes queried for the city key. Each query takes up to two seconds, during which the
+/// join waits.
 const HOLDERS_ASKED_MAX: usize = 8;
 
 const NO_KEY: &str = "none of its nodes that can be reached holds the city key, without which no certificate is \
                       issued. An operator brings back the nodes that are down (scpctl node list), or puts back \
                       the file identity/city.key in the data directory of one";
 
-/// Admits strangers, or has a voter do it.
+/// Admits new servers, or forwards their requests to a voter.
 pub struct Admitter {
     pub proposer: Proposer,
     pub issuer: Arc<Issuer>,
@@ -63,9 +65,10 @@ impl Admitter {
         }
     }
 
-    /// Decides here.
+    /// Decides a join request on this node.
     pub async fn admit(&self, stranger: Stranger, request: JoinRequest) -> Result<JoinReply, JoinRefusal> {
-        // Before anything is changed: an admission without a certificate would use the token up.
+        // Check for the CA's key before changing anything: an admission that issues no certificate would use
+        // up the join token.
         if !self.issuer.has_key() {
             return Err(JoinRefusal::Unavailable { why: NO_KEY.into() });
         }
@@ -104,13 +107,12 @@ impl Admitter {
         Err(JoinRefusal::ApprovalNeeded { name, node })
     }
 
-    /// Until agreement has let go of a server that has just left. It may come back with
-    /// an empty log, its directory removed: still in the group, it would vote without knowing what it once
-    /// acknowledged.
+    /// Waits until Raft has removed a server that has just left. The server may rejoin with an empty log, and
+    /// if it were still in the group, it would vote without the entries that it once acknowledged.
     async fn released(&self, node: NodeId) -> Result<(), JoinRefusal> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
-            // What the leader has committed is here then, changes of the group included.
+            // Afterwards this node has all that the leader has committed, including membership changes.
             self.proposer
                 .raft
                 .linearizable()
@@ -121,7 +123,8 @@ impl Admitter {
                 let status = status.borrow();
                 status.voters.contains(&node) || status.learners.contains(&node)
             };
-            // A member that asks again has been admitted, and its answer was lost.
+            // Do not wait for a current member: it was admitted, and only repeats its request because the
+            // response was lost.
             if !lingers || self.proposer.published.state().nodes.contains_key(&node) {
                 return Ok(());
             }
@@ -133,8 +136,8 @@ impl Admitter {
         }
     }
 
-    /// Another node that can issue a certificate: the leader rather than a voter, a voter rather than one
-    /// that voted until a moment ago.
+    /// Picks another node that can issue a certificate. Prefers the leader, then a voter, then a recent
+    /// former voter.
     async fn holder(&self) -> Result<NodeId, JoinRefusal> {
         let status = self.proposer.raft.status().borrow().clone();
         let state = self.proposer.published.state();
@@ -187,7 +190,7 @@ impl Admitter {
     }
 }
 
-/// A server that does not say where it stands is taken to stand in the city's country.
+/// A server that states no location is assumed to be in the city's country.
 pub(crate) fn located(profile: NodeProfile, city: Country) -> NodeProfile {
     let unknown: Country = COUNTRY_UNKNOWN.parse().expect("two upper-case letters");
     let country = if profile.country == unknown { city } else { profile.country };

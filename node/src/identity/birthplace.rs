@@ -34,7 +34,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 struct Birthplace {
     machine: Option<String>,
     inode: u64,
-    /// When the inode was made, where the file system tells it.
+    /// The inode's creation time, if the file system reports it.
     made_at_ns: Option<u64>,
 }
 
@@ -50,7 +50,8 @@ impl Birthplace {
     }
 }
 
-/// Whether the directory was copied from another place. One that does not say where it was made was not.
+/// Whether the directory was copied from another place. A directory that does not record where it was created
+/// counts as not copied.
 pub fn is_copy(data_dir: &Path) -> Result<bool> {
     let path = data_dir.join(FILE);
     let bytes = match fs::read(&path) {
@@ -63,7 +64,7 @@ pub fn is_copy(data_dir: &Path) -> Result<bool> {
     Ok(codec::decode::<Birthplace>(VERSION, &bytes, BYTES_MAX).ok() != Some(here))
 }
 
-/// Remembers that the directory belongs here.
+/// Records that the data directory belongs to this server.
 fn renew(data_dir: &Path) -> Result<()> {
     let path = data_dir.join(FILE);
     let written = replace_with(&path, Readers::Owner, |file| {
@@ -72,7 +73,8 @@ fn renew(data_dir: &Path) -> Result<()> {
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Records that the directory belongs here: as soon as its log is known to be complete, and again from time to time.
+/// Service that records that the data directory belongs to this server: as soon as its log is known to be
+/// complete, and then periodically.
 pub struct DirectoryMark {
     pub data_dir: PathBuf,
     pub raft: Raft,

@@ -27,15 +27,17 @@ use crate::{
     wire::{self, GetKeyPart, StoreShare},
 };
 
-/// Long enough for a sync on a busy disk, or for an election.
+/// Timeout of a call: long enough for a sync on a busy disk, or for an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a power cut the other servers come within this time, or the round fails and `status` counts it.
+/// Time limit for one attempt to unlock. After a power cut, the other servers should be up within it.
+/// Otherwise the round fails, and `status` counts the failure.
 const UNLOCK_WITHIN: Duration = Duration::from_secs(10);
-/// Between attempts to unlock, and between two looks at a state that keeps changing.
+/// Pause between attempts to unlock, and between two reads of a state that keeps changing.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A lost share is noticed so soon, as is a new leader or voter.
+/// Interval of the check that detects a lost share of the city's secret, a new leader or a new voter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A project gets its key when its first volume is placed, and a node unlocks while it catches up.
+/// How long to wait for a key. A project gets its key when its first volume is placed, and a node unlocks
+/// while it catches up.
 const KEY_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
@@ -80,7 +82,7 @@ impl City for Peers {
 }
 
 impl Peers {
-    /// Returns when the state has changed in a way that matters, and after [`CHECK_INTERVAL`] at the latest.
+    /// Waits until `has_changed` is true for the state, but at most for [`CHECK_INTERVAL`].
     async fn until(&self, has_changed: impl Fn(&State) -> bool) {
         let mut applied = self.proposer.published.applied();
         let changed = async {
@@ -95,14 +97,14 @@ impl Peers {
     }
 }
 
-/// Answers [`StoreShare`].
+/// Handles [`StoreShare`].
 pub async fn store(custody: Arc<Custody>, share: Share) -> Result<(), Refusal> {
     let stored = tokio::task::spawn_blocking(move || custody.store(&share)).await;
     let stored = stored.map_err(std::io::Error::other).and_then(|stored| stored);
     stored.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
 }
 
-/// Answers [`GetKeyPart`].
+/// Handles [`GetKeyPart`].
 pub async fn part_for(proposer: &Proposer, custody: &Custody, from: NodeId, check: Digest) -> Option<Part> {
     proposer.raft.linearizable().await.ok()?;
     let state = proposer.published.state();
@@ -110,7 +112,7 @@ pub async fn part_for(proposer: &Proposer, custody: &Custody, from: NodeId, chec
     state.nodes.get(&from).and_then(|_| custody.part(proposer.me(), dealing))
 }
 
-/// Whether this node is locked, and whether its share is intact on disk.
+/// Reports whether this node lacks the city's secret, and whether its share of the secret is intact on disk.
 pub fn standing(proposer: &Proposer, custody: &Custody) -> KeyStanding {
     let state = proposer.published.state();
     let Some(dealing) = &state.keys.dealing else { return KeyStanding::default() };
@@ -118,11 +120,12 @@ pub fn standing(proposer: &Proposer, custody: &Custody) -> KeyStanding {
     KeyStanding { is_locked: !custody.is_unlocked(dealing), share_fault }
 }
 
-/// Gives a project its key if it has none, and waits a moment for it. On a locked server it does not arrive.
+/// Creates a project's key if it has none, and waits briefly for it. On a server without the city's secret,
+/// the key never arrives.
 pub async fn await_project_key(proposer: &Proposer, custody: &Arc<Custody>, project: ProjectId) {
     if !proposer.published.state().keys.projects.contains_key(&project) {
         let peers = Peers { proposer: proposer.clone(), custody: custody.clone() };
-        // Another server may be faster.
+        // Ignore a failure: another server may have created the key first.
         let _ = custody.add_project_key(&peers, project).await;
     }
     let _ = timeout(KEY_WITHIN, custody.keyring().wait_for(project)).await;
@@ -135,7 +138,7 @@ pub fn start_services(core: &Core, custody: &Arc<Custody>) {
     core.start_service(Dealing { peers, dealer: Dealer::default(), seen: None, share_fault: None });
 }
 
-/// Keeps this node's keyring filled.
+/// Service that obtains the city's secret and fills this node's keyring.
 struct Unlocking {
     peers: Peers,
     seen: Arc<scp_model::keys::CityKeys>,
@@ -162,18 +165,20 @@ impl Service for Unlocking {
     }
 }
 
-/// Deals the secret, and on the leader gives projects their keys.
+/// Service that distributes shares of the city's secret and, on the leader, creates project keys.
 struct Dealing {
     peers: Peers,
     dealer: Dealer,
-    /// The state of the last round, unless this node was locked then or the city has no recovery code.
+    /// The state seen in the last round; `None` if this node was locked then, or the city has no recovery
+    /// code.
     seen: Option<Arc<State>>,
-    /// What was last logged about this node's share.
+    /// The last logged fault of this node's share.
     share_fault: Option<String>,
 }
 
 impl Dealing {
-    /// A new dealing replaces a bad share within moments, so the log may be the only trace of a failing disk.
+    /// Logs a fault of this node's share of the secret. A bad share is replaced within moments, so the log
+    /// may be the only trace of a failing disk.
     fn log_share_fault(&mut self) {
         let fault = standing(&self.peers.proposer, &self.peers.custody).share_fault;
         if let Some(fault) = fault.as_ref().filter(|_| fault != self.share_fault) {
@@ -218,13 +223,14 @@ impl Service for Dealing {
                 };
                 self.peers.until(|state| !is_same(state)).await;
             }
-            // With a recovery code it is only locked, and looks again at once.
+            // Check again as soon as the city has a recovery code, because then this node is merely locked.
             None => self.peers.until(|state| state.keys.recovery_key.is_some()).await,
         }
     }
 }
 
-/// Holds an op back for a moment while its key is on its way, which saves it the agent's backoff.
+/// Wraps a driver to delay an op briefly while its key is being fetched. Failing instead would incur the
+/// agent's backoff.
 pub struct AwaitsKeys {
     pub driver: Arc<dyn Driver>,
     pub keyring: Keyring,

@@ -32,7 +32,7 @@ const FOLDERS: [(&str, &str); 16] = [
     ("alerts", "the alerts that were sent"),
 ];
 
-/// All of those places that exist, with the replicas on added disks.
+/// Lists the existing locations of tenants' data, including the replicas on added disks.
 fn places(data_dir: &Path) -> io::Result<Vec<(PathBuf, &'static str)>> {
     let (entries, mut places) = (children(data_dir)?, Vec::new());
     for (name, what) in FOLDERS {
@@ -68,7 +68,7 @@ fn has_files(path: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// What is still on this server.
+/// Lists the data that remains on this server.
 pub fn remnants(data_dir: &Path) -> Result<Vec<LocalRemnant>> {
     let mut remnants = Vec::new();
     for (path, what) in places(data_dir)? {
@@ -79,7 +79,7 @@ pub fn remnants(data_dir: &Path) -> Result<Vec<LocalRemnant>> {
             });
         }
     }
-    // Its mount point is empty, and what is on it is unknown.
+    // Report an unmounted disk too: its mount point is empty, but its contents are unknown.
     for disk in children(&data_dir.join("disks"))?
         .into_iter()
         .filter(|it| it.is_dir() && !it.join("mount/copies").exists())
@@ -111,7 +111,8 @@ pub fn erase(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Follows no link, and enters no other file system: a share that is mounted there belongs to the city.
+/// Empties a directory without following links or entering other file systems, because a share mounted there
+/// belongs to the city.
 fn empty(dir: &Path) -> io::Result<()> {
     let device = dir.metadata()?.dev();
     for path in children(dir)? {

@@ -25,10 +25,10 @@ use uuid::Uuid;
 use crate::{admit::located, machine::PROPOSAL_BYTES_MAX, proposer::Proposer};
 
 const FOUNDING_FILE: &str = "founding";
-/// Version of what is in it: a proposal.
+/// Format version of the founding file, which contains a proposal.
 const FOUNDING_VERSION: u16 = 2;
 
-/// The sizes that a new city offers; an operator changes them at will.
+/// Default VM flavors of a new city. An administrator can change them.
 const FLAVORS: [(&str, Resources); 5] = [
     ("tiny", Resources { vcpus: 1, memory_mib: 256, disk_mib: 1 << 10 }),
     ("small", Resources { vcpus: 1, memory_mib: 2 << 10, disk_mib: 20 << 10 }),
@@ -37,7 +37,7 @@ const FLAVORS: [(&str, Resources); 5] = [
     ("xlarge", Resources { vcpus: 8, memory_mib: 16 << 10, disk_mib: 160 << 10 }),
 ];
 
-/// What the founder says.
+/// The parameters that the founder of a city supplies.
 pub struct Founding {
     pub name: Name,
     pub country: Country,
@@ -46,7 +46,7 @@ pub struct Founding {
     pub password_hash: String,
 }
 
-/// Prepares the city on disk; from now on this server is its first member.
+/// Prepares the city on disk. From then on, this server is its first member.
 pub fn prepare(
     data_dir: &Path,
     directory: &IdentityDirectory,
@@ -83,8 +83,8 @@ pub fn prepare(
     Ok(identity)
 }
 
-/// Prepares a city that begins again here with what a backup had: its identity, and the state that its log begins with. It gets
-/// a new id, a new authority and a new city key: somebody may have the disks of its old servers.
+/// Prepares this server to restore a city from a backup. Returns its identity, and the state that its log
+/// starts with. The city gets a new id, CA and city key, because somebody may have the old servers' disks.
 pub fn prepare_again(
     directory: &IdentityDirectory,
     clock: &dyn Clock,
@@ -101,7 +101,7 @@ pub fn prepare_again(
         id,
         ca_certificate: authority.certificate_pem().to_owned(),
         ca_key_sealed: authority.seal(&city_key)?,
-        // Documents of the lost city are verified with its own CA.
+        // Do not trust the lost city's CAs here. Its documents are verified with its own CA.
         former_authorities: Vec::new(),
         ..before.clone()
     };
@@ -112,7 +112,7 @@ pub fn prepare_again(
     Ok((identity, state))
 }
 
-/// Marks the place in the audit log where the entries between the backup and the loss of the servers would be.
+/// Adds an audit entry that marks the gap between the backup and the loss of the servers.
 pub async fn audit_rebuild(proposer: &Proposer) -> Result<()> {
     let (attempt, subject) = (Attempt::Request("POST /local/begin-again".into()), scp_model::Subject::City);
     let record = RecordAttempt { attempt, subject, who: None, failure: None, omitted: 0 };
@@ -122,7 +122,7 @@ pub async fn audit_rebuild(proposer: &Proposer) -> Result<()> {
         .result?)
 }
 
-/// Carries a prepared founding out; does nothing where there is none.
+/// Completes a prepared founding. Does nothing if there is none.
 pub async fn complete(data_dir: &Path, proposer: &Proposer) -> Result<()> {
     let path = data_dir.join(FOUNDING_FILE);
     let bytes = match std::fs::read(&path) {
@@ -140,7 +140,7 @@ pub async fn complete(data_dir: &Path, proposer: &Proposer) -> Result<()> {
     std::fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// A founding that will not be carried out: the server left.
+/// Discards a founding that will not be executed, because the server left.
 pub fn forget(data_dir: &Path) -> Result<()> {
     let path = data_dir.join(FOUNDING_FILE);
     match std::fs::remove_file(&path) {
@@ -186,7 +186,7 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("the built-in names are names")
 }
 
-/// Whole or not at all, and on disk when this returns.
+/// Writes a file atomically and durably.
 pub(crate) fn write_file(path: &Path, bytes: &[u8]) -> Result<()> {
     scp_host::file::replace(path, bytes).with_context(|| format!("cannot write {}", path.display()))
 }

@@ -20,12 +20,12 @@ use crate::{
     wire::{self, GetCityKey, StoreCityKey},
 };
 
-/// How often a node looks whether it has become a voter and lacks the city key. Until it has it, the city
-/// may depend on one disk for it.
+/// Interval at which a node checks whether it has become a voter and lacks the city key. Until it has the
+/// key, the only copy may be on one disk.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Issues certificates on a node that may.
+/// Issues certificates on a node that is authorised to.
 pub struct Issuer {
     pub directory: IdentityDirectory,
     pub published: Published,
@@ -33,14 +33,14 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// A node certificate in PEM, for the key that its handshake proved.
+    /// Issues a node certificate in PEM for the key that the node proved in its handshake.
     pub fn issue(&self, public_key: PublicKey, profile: &NodeProfile) -> Result<String, String> {
         let authority = self.authority()?;
         let subject = Subject::of(public_key, profile);
         authority.issue(&subject, self.clock.now()).map_err(|error| error.to_string())
     }
 
-    /// A member, with the names that the state has for it.
+    /// Returns the certificate subject of a member, with the names that the state has for it.
     fn subject(&self, node: NodeId) -> Result<Subject, Refusal> {
         let member =
             self.published.state().nodes.get(&node).map(|it| Subject::of(it.public_key, &it.profile));
@@ -52,12 +52,12 @@ impl Issuer {
         let subject = self.subject(node)?;
         let authority = self.authority().map_err(not_here)?;
         let certificate = authority.issue(&subject, self.clock.now()).map_err(not_here)?;
-        // With cross-certificates, the node may not know the CA yet.
+        // After a CA change, append the new CA's certificate, because the node may not know it yet.
         let has_successor = scp_mesh::certificate::all_from_pem(&certificate).is_ok_and(|all| all.len() > 1);
         Ok(certificate + if has_successor { authority.certificate_pem() } else { "" })
     }
 
-    /// A certificate of the CA for HTTPS that is valid only for these domains and for the city's servers.
+    /// Returns a certificate of the HTTPS CA that is restricted to these domains and the city's servers.
     pub fn limited(&self, domains: &[String]) -> Result<String, String> {
         let state = self.published.state();
         let servers: Vec<Subject> =
@@ -66,13 +66,14 @@ impl Issuer {
         authority.limited(domains, &servers, self.clock.now()).map_err(|error| error.to_string())
     }
 
-    /// The CA of this node's certificates for the mesh and for HTTPS, if they have the same one.
+    /// Returns the CA that issued this node's mesh and HTTPS certificates; `None` if different CAs issued the
+    /// two.
     pub fn authority_in_use(&self) -> Option<String> {
         let (identity, https) = (self.directory.load().ok()??, self.directory.load_https().ok()??);
         (identity.authority_der() == https.authority_der()).then(|| identity.authority_pem().to_owned())
     }
 
-    /// Answers [`StoreCityKey`]: of voters only.
+    /// Handles [`StoreCityKey`]. Only voters may send it.
     pub fn store_next_key(&self, from: NodeId, next: &StoreCityKey, raft: &Raft) -> Result<(), Refusal> {
         self.is_voter(from, raft)?;
         if self.directory.load_city_key_of(Some(next.authority)).is_ok_and(|key| key.is_some()) {
@@ -97,7 +98,7 @@ impl Issuer {
         https::issue(&self.https_authority()?, public_half, &subject, self.clock.now()).map_err(not_here)
     }
 
-    /// Certifies the key with which a member's proxy answers for a database.
+    /// Issues the certificate that a member's proxy presents to a database's clients.
     pub fn certify_database(
         &self,
         node: NodeId,
@@ -111,7 +112,8 @@ impl Issuer {
             .map_err(not_here)
     }
 
-    /// Certifies the key with which a member's router answers for a host name that has no certificate of its own.
+    /// Issues the certificate that a member's router presents for a host name without a certificate of its
+    /// own.
     pub fn certify_router(
         &self,
         node: NodeId,
@@ -134,7 +136,7 @@ impl Issuer {
         https::https_authority(self.authority().map_err(not_here)?, &key).map_err(not_here)
     }
 
-    /// Whether this node can issue.
+    /// Whether this node has the key needed to issue certificates.
     pub fn has_key(&self) -> bool {
         self.city_key(&self.published.state()).is_ok()
     }
@@ -156,7 +158,7 @@ impl Issuer {
         }
     }
 
-    /// Answers [`GetCityKey`]: to voters only.
+    /// Handles [`GetCityKey`]. Only voters receive the key.
     pub fn city_key_for(&self, asker: NodeId, raft: &Raft) -> Result<[u8; 32], Refusal> {
         self.is_voter(asker, raft)?;
         Ok(*self.city_key(&self.published.state()).map_err(not_here)?.bytes())
@@ -181,7 +183,8 @@ impl Issuer {
     pub(crate) async fn fetch_key(&self, raft: &Raft, transport: &dyn Transport) {
         let voters = raft.status().borrow().voters.clone();
         if voters.contains(&transport.node()) {
-            // Who held it may no longer vote: in a city of two the only vote moves from one to the other.
+            // Ask non-voters too. In a city of two, the only vote moves from one node to the other, so the
+            // key's holder may no longer be a voter.
             let others = self.published.state().nodes.keys().copied().collect::<Vec<_>>();
             let others = others.into_iter().filter(|node| !voters.contains(node));
             let askable: Vec<NodeId> = voters.iter().copied().chain(others).collect();
@@ -214,7 +217,7 @@ fn opens(state: &State, key: &CityKey) -> bool {
     })
 }
 
-/// The fingerprint under which the present CA's key is stored; none for the city's first CA.
+/// The fingerprint under which the current CA's key is stored, or `None` for the city's first CA.
 fn key_name(state: &State) -> Option<Digest> {
     state.city.as_ref().filter(|city| !city.former_authorities.is_empty()).and(fingerprint(state))
 }
@@ -234,12 +237,12 @@ fn not_here(why: impl ToString) -> Refusal {
     Refusal::new(RefusalKind::NotHere, why.to_string())
 }
 
-/// The keys of the city's members, for the mesh; none before the state knows the city.
+/// The keys of the city's members, for the mesh. `None` until the state contains the city.
 pub fn members(state: &State) -> Option<Arc<scp_mesh::Members>> {
     let city = state.city.as_ref()?;
     let former = city.former_authorities.iter().take(City::CROSS_CERTIFICATES_MAX).map(|it| &*it.certificate);
     let members: scp_mesh::Members = state.nodes.iter().map(|(id, node)| (*id, node.public_key)).collect();
-    // Who is not in it may have joined later than this state ends, if it is an old one.
+    // Record the state's time, because a node that is not listed may simply have joined later.
     Some(Arc::new(
         members.known_until(state.time).with_authorities([&*city.ca_certificate].into_iter().chain(former)),
     ))

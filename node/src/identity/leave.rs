@@ -29,13 +29,15 @@ use crate::{
     removal,
 };
 
-/// Another leader, and the removal, take seconds; a city that cannot do it by then has other troubles.
+/// Timeout for leaving. A leader change and the removal take seconds, so a longer wait indicates another
+/// problem.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A change of voters begins within half a second; a new voter fetches the city key within two.
+/// How long to wait until the city can do without this node. A change of voters begins within half a second,
+/// and a new voter fetches the city key within two.
 const NEEDED_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Has this node removed from its city. When it cannot be, it is a member as before.
+/// Removes this node from its city. If that fails, it stays a member.
 pub async fn leave(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError> {
     leave_unless_mail_waits(proposer, issuer, None).await
 }
@@ -58,7 +60,7 @@ pub(crate) async fn leave_unless_mail_waits(
     let gone = async {
         hand_over(proposer).await?;
         dispensable(proposer, issuer).await?;
-        // Instances may have accepted mail during the drain.
+        // Check again, because instances may have accepted mail during the drain.
         check_mail_queue(apps).await?;
         check_backups(&proposer.published.state(), node)?;
         remove(proposer).await
@@ -79,7 +81,8 @@ async fn check_mail_queue(apps: Option<&Applications>) -> Result<(), LifeError> 
     if total == 0 { Ok(()) } else { Err(LifeError::QueuedMail(total)) }
 }
 
-/// The city cannot read the backups on a server that has left, and `--erase` deletes them.
+/// Refuses to leave if backups would be lost. The city cannot read the backups on a server that has left, and
+/// `--erase` deletes them.
 fn check_backups(state: &State, node: NodeId) -> Result<(), LifeError> {
     let servers = || state.nodes.values().filter(|it| it.id != node);
     let up: BTreeSet<NodeId> = servers().filter(|it| it.is_up()).map(|it| it.id).collect();
@@ -101,7 +104,8 @@ fn check_backups(state: &State, node: NodeId) -> Result<(), LifeError> {
     Ok(())
 }
 
-/// Why the other servers, which are `up` or `down`, may lack backups. The successor of a holder that is down may still be syncing.
+/// Returns why the other servers (`up` or `down`) may lack this server's backups. A holder that is down is an
+/// obstacle even after it was replaced, because its replacement may still be syncing.
 fn backup_obstacle(
     holders: &BTreeSet<NodeId>,
     former_holders: &BTreeSet<NodeId>,
@@ -121,7 +125,7 @@ async fn change(proposer: &Proposer, command: Command) -> Result<(), LifeError> 
     answer.result.map_err(LifeError::Leave)
 }
 
-/// Until another node leads.
+/// Hands over leadership, and waits until another node leads.
 async fn hand_over(proposer: &Proposer) -> Result<(), LifeError> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -133,14 +137,15 @@ async fn hand_over(proposer: &Proposer) -> Result<(), LifeError> {
             return Err(anyhow!("no other node takes over as the leader; see scpctl status").into());
         }
         if status.voters.len() > 1 {
-            // Refused while voters change; tried again.
+            // Ignore a failure: the transfer is rejected while the voters change, and the loop retries it.
             let _ = proposer.raft.transfer_leadership().await;
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Until the city can do without this node: its voters may just be changing, or a new one fetch the key.
+/// Waits until the city can do without this node. The voters may be changing, or a new voter may still be
+/// fetching the city key.
 async fn dispensable(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError> {
     let deadline = Instant::now() + NEEDED_TIMEOUT;
     loop {

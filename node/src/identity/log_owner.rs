@@ -25,16 +25,16 @@ use tokio::time::Instant;
 use crate::{audit, init_city::write_file};
 
 const FILE: &str = "city";
-/// Format of the file.
+/// Format version of the file.
 const VERSION: u16 = 1;
-/// An id and its frame.
+/// Maximum size of the file, which holds one framed ID.
 const BYTES_MAX: usize = 256;
-/// Requests that were in progress when the server left hold its log open for so long at most: more than the
-/// node's own grace at its end.
+/// How long to wait for requests that were in progress when the server left to close its Raft log. It exceeds
+/// the node's shutdown grace period.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Notes whose log is here, once there is something in it.
+/// Records which city the local log belongs to, once the log is not empty.
 pub fn note(data_dir: &Path, city: CityId) -> Result<()> {
     if is_of(data_dir, city) {
         return Ok(());
@@ -43,18 +43,18 @@ pub fn note(data_dir: &Path, city: CityId) -> Result<()> {
     write_file(&data_dir.join(FILE), &bytes)
 }
 
-/// Whether the log that is here is of `city`. A note that cannot be read is of no city.
+/// Whether the local log belongs to `city`. An unreadable record matches no city.
 pub fn is_of(data_dir: &Path, city: CityId) -> bool {
     let Ok(bytes) = std::fs::read(data_dir.join(FILE)) else { return false };
     codec::decode::<CityId>(VERSION, &bytes, BYTES_MAX).is_ok_and(|noted| noted == city)
 }
 
-/// Whether there has been a log of some city here, and nothing has removed it in order since.
+/// Whether this server has had a city's log that has not been properly removed since.
 pub fn is_noted(data_dir: &Path) -> bool {
     data_dir.join(FILE).exists()
 }
 
-/// What an operator is told whose server has lost its log.
+/// The message for an operator whose server has lost its Raft log.
 pub fn log_is_gone(data_dir: &Path, raft_dir: &Path, name: &str) -> String {
     let (data, raft) = (data_dir.display(), raft_dir.display());
     format!(
@@ -71,7 +71,7 @@ pub fn log_is_gone(data_dir: &Path, raft_dir: &Path, name: &str) -> String {
     )
 }
 
-/// Until the membership before has let go of the log.
+/// Waits until the previous membership has released the log.
 pub async fn released(raft_dir: &Path) -> Result<()> {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
@@ -86,7 +86,7 @@ pub async fn released(raft_dir: &Path) -> Result<()> {
     }
 }
 
-/// Removes the log of whatever city was here, and puts its audit log aside.
+/// Removes the log of the previous city, and moves its audit log away.
 pub fn wipe(data_dir: &Path, raft_dir: &Path) -> Result<()> {
     let removed = |path: &Path, result: std::io::Result<()>| match result {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -96,7 +96,8 @@ pub fn wipe(data_dir: &Path, raft_dir: &Path) -> Result<()> {
     };
     audit::put_aside(data_dir).context("the audit log of the city before cannot be put aside")?;
     let note = data_dir.join(FILE);
-    // A note that outlived its log would vouch for the next one.
+    // Remove the owner record first. If it outlived its log, the next log would be attributed to the old
+    // city.
     removed(&note, std::fs::remove_file(&note))?;
     removed(raft_dir, std::fs::remove_dir_all(raft_dir))
 }

@@ -23,13 +23,13 @@ use crate::{
     wire::{self, HoldsCityKey},
 };
 
-/// A question about one bit.
+/// Timeout of a yes-or-no query to another node.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why this node cannot be removed now; `None`: the city goes on without it.
+/// Why this node cannot be removed now; `None` if the city can continue without it.
 pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Option<Rejection> {
     let state = proposer.published.state();
-    // The last node is refused by the state, as is one that does not exist.
+    // Leave the last node and unknown nodes to the state machine, which refuses both.
     if state.nodes.len() == 1 || !state.nodes.get(&node).is_some_and(Node::is_up) {
         return None;
     }
@@ -50,7 +50,7 @@ pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Opti
     Some(Rejection::WrongState { subject: Subject::Node(node), state })
 }
 
-/// Whether that node says that it holds the city key.
+/// Whether that node reports that it holds the city key.
 pub async fn holds_key(proposer: &Proposer, issuer: &Issuer, voter: NodeId) -> bool {
     if voter == proposer.me() {
         return issuer.has_key();
@@ -58,7 +58,8 @@ pub async fn holds_key(proposer: &Proposer, issuer: &Issuer, voter: NodeId) -> b
     wire::call(&*proposer.transport, voter, HoldsCityKey {}, ASK_TIMEOUT).await.unwrap_or(false)
 }
 
-/// Why the city cannot do without this node's vote; `None`: it can. A node that is down has no vote to lose.
+/// Why the city cannot do without this node's vote; `None` if it can. A node that is down has no vote to
+/// lose.
 fn needs_vote_of(state: &State, voters: &BTreeSet<NodeId>, node: NodeId) -> Option<Rejection> {
     let is_up = |id: &NodeId| state.nodes.get(id).is_some_and(Node::is_up);
     let (up, down): (Vec<NodeId>, Vec<NodeId>) = voters.iter().copied().partition(is_up);

@@ -25,13 +25,13 @@ use crate::{
     wire::{self, CertifyHttps},
 };
 
-/// How often it is looked at, which costs next to nothing. Validity is days; but when a city comes back from
-/// a long outage, nodes hear each other again only when all have renewed.
+/// Interval between checks for due renewals. A check is cheap. Certificates last for days, but after a long
+/// outage the nodes can reach each other only once all have renewed.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks at a state that keeps changing.
+/// Pause between two reads of a state that keeps changing.
 const PAUSE: Duration = Duration::from_millis(100);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Without a majority to confirm it, the own clock has to do.
+/// If no quorum confirms the time within this limit, the local clock is used.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Renews the certificate of this node.
@@ -42,11 +42,11 @@ pub struct Renewal {
     pub mesh: Mesh,
     pub cities: Arc<crate::cities::Cities>,
     pub https: serve::Certificate,
-    /// When this node last knew itself up to date.
+    /// When this node last confirmed that its state was current.
     pub fresh: watch::Receiver<Option<Instant>>,
 }
 
-/// What a certificate was issued for.
+/// The name and addresses that a certificate was issued for.
 type Names = Option<(Name, IpAddr, IpAddr)>;
 
 /// The service that runs a [`Renewal`], with the certificates in use.
@@ -56,7 +56,7 @@ pub struct NodeCertificates {
     issued_for: Names,
     https: Option<HttpsIdentity>,
     https_issued_for: Names,
-    /// The state of the last round, and the members that are stored.
+    /// The state seen in the last round, and the member list that is stored on disk.
     seen: Arc<State>,
     members: Option<Arc<Members>>,
 }
@@ -71,10 +71,12 @@ impl Service for NodeCertificates {
         if state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty()) && !issuer.has_key() {
             issuer.fetch_key(&proposer.raft, &*proposer.transport).await;
         }
-        // A clock that is wrong would have certificates made that nobody accepts.
+        // Wait for the clock's confirmation, because a wrong clock would produce certificates that no node
+        // accepts.
         clock.confirmed(CONFIRMED_WITHIN).await;
         let (names, now) = (self.renewal.names(), clock.now());
-        // They may have changed before this service started, and a voter that signs may not know them yet.
+        // The addresses may have changed before this service started, and the signing voter may not know them
+        // yet.
         let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
         let is_due = |https: &HttpsIdentity| {
             https.is_due(now)
@@ -84,7 +86,8 @@ impl Service for NodeCertificates {
         if names.is_some() && (names != self.https_issued_for || self.https.as_ref().is_none_or(is_due)) {
             match self.renewal.renew_https().await {
                 Ok(renewed) => (self.https, self.https_issued_for) = (Some(renewed), names.clone()),
-                // Voters of the release before cannot do it yet, and browsers are in no hurry.
+                // This is not an error: voters of the previous release cannot issue HTTPS certificates, and
+                // browsers can wait.
                 Err(why) => tracing::debug!(%why, "there is no new certificate for HTTPS yet"),
             }
         }
@@ -127,7 +130,8 @@ impl NodeCertificates {
     fn store_members(&mut self) -> anyhow::Result<()> {
         self.seen = self.renewal.proposer.published.state();
         let is_new = |now: &Arc<Members>| self.members.as_ref().is_none_or(|stored| !stored.is_same(now));
-        // After a start, the state is older than the stored list until the log is replayed.
+        // After a start, do not overwrite the stored list until the log is replayed, because the state is
+        // older until then.
         let is_current = self.members.is_some() || freshness::is_caught_up(&self.renewal.fresh);
         if let Some(members) = issuer::members(&self.seen).filter(|now| is_current && is_new(now)) {
             self.renewal.directory.store_members(&members)?;
@@ -180,8 +184,8 @@ impl Renewal {
             identity.renewed(&pem).map_err(|error| error.to_string())?
         } else {
             let mut askable: Vec<_> = self.proposer.raft.status().borrow().voters.iter().copied().collect();
-            // After a long absence the voters that this node knows may all be gone; whoever has found it
-            // since may be one of today's.
+            // Also ask the connected nodes. After a long absence, the voters that this node knows may all be
+            // gone.
             askable.extend(self.mesh.connected());
             renew::renew(&*self.proposer.transport, &askable, identity, ASK_TIMEOUT)
                 .await
@@ -194,7 +198,7 @@ impl Renewal {
     }
 }
 
-/// Has the first voter that answers certify a key.
+/// Asks the voters to certify a key, and uses the first that responds.
 pub(crate) async fn ask_voters<R: Request + Clone>(
     proposer: &Proposer,
     request: R,

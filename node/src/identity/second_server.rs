@@ -29,16 +29,17 @@ use crate::{
     wire::{self, WhoElse},
 };
 
-/// The node that is asked dials the other address meanwhile.
+/// Timeout of the query, during which the queried node dials the other address.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
-/// So long a second server is named after it was last heard of: it is started again and again, or was switched off.
+/// How long a duplicate server (one with another node's identity) is still reported after its last contact.
+/// It may be restarting repeatedly, or have been switched off.
 const TOLD_FOR: Duration = Duration::from_secs(3600);
 
 /// Whether a node with this identity listens at this address.
 pub type Listens = Arc<dyn Fn(NodeId, SocketAddr) -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// Another server has this server's identity, and was here first.
+/// Another server has this server's identity and was running first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "another server with this server's identity runs at {first}: this one is a copy of it, at {second}, and takes no \
@@ -50,7 +51,8 @@ pub struct SecondServer {
     pub second: SocketAddr,
 }
 
-/// Asks the others, if this server is not where the city knows it. When nobody answers, it is taken for the only one.
+/// Checks that no other server has this identity, by asking the other nodes if our address is not the one
+/// that the city knows. If no node responds, the check passes.
 pub async fn check(transport: &dyn Transport, state: &State, second: SocketAddr) -> Result<(), SecondServer> {
     let me = transport.node();
     let is_known_here = |node: &scp_model::node::Node| node.profile.mesh_address == second;
@@ -67,19 +69,19 @@ pub async fn check(transport: &dyn Transport, state: &State, second: SocketAddr)
     }
 }
 
-/// Asks again for as long as the city knows this server elsewhere: when everything was switched on at once, nobody may have
-/// answered at the start.
+/// Repeats the check for as long as the city knows this server at another address. If all servers were
+/// switched on together, none may have responded at the start.
 pub async fn watch(transport: Arc<dyn Transport>, published: Published, address: SocketAddr) {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         if let Err(second) = check(&*transport, &published.state(), address).await {
-            // The process ends. Its next start is told the same before it takes part in anything.
+            // End the process. On restart it repeats this check before it participates in anything.
             panic!("{second}");
         }
     }
 }
 
-/// Those that this node was asked by.
+/// The duplicate servers (those with another node's identity) that have contacted this node.
 #[derive(Default)]
 pub struct SecondServers(Mutex<BTreeMap<NodeId, (SecondServer, Instant)>>);
 
@@ -88,7 +90,8 @@ impl SecondServers {
         self.0.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// Answers a node that says that it is at `second`: where else somebody with its identity runs.
+    /// Answers a node that claims to be at `second`, with the address of any other server that has its
+    /// identity.
     pub async fn who_else(
         &self,
         state: &State,
@@ -107,7 +110,7 @@ impl SecondServers {
         Some(first)
     }
 
-    /// With the node that they claim to be.
+    /// Lists the duplicate servers, each with the node that it claims to be.
     pub fn list(&self) -> Vec<(NodeId, SecondServer)> {
         let mut known = self.known();
         known.retain(|_, (_, at)| at.elapsed() < TOLD_FOR);

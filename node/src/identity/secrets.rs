@@ -26,7 +26,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 use crate::{encryption::await_project_key, machine::Published, proposer::Proposer};
 
-/// A node unlocks while it catches up.
+/// How long to wait for a key. A node unlocks while it catches up.
 const KEY_WITHIN: Duration = Duration::from_secs(5);
 /// Total size of the secrets in one `SealSecrets` command.
 const BATCH_BYTES: usize = 128 << 10;
@@ -57,7 +57,7 @@ pub(crate) fn seal(keyring: &Keyring, key: KeyName, plain: &[u8]) -> Result<Stri
     Ok(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&keyring.wrap(key, plain)?.0)))
 }
 
-/// The plain form of a value, sealed or not.
+/// Decrypts a value. An unencrypted value is returned unchanged.
 pub fn open(state: &State, keyring: &Keyring, key: KeyName, value: &[u8]) -> Result<Vec<u8>, Unreadable> {
     let Some(encoded) = value.strip_prefix(PREFIX.as_bytes()) else { return Ok(value.to_vec()) };
     let wrapped =
@@ -65,7 +65,7 @@ pub fn open(state: &State, keyring: &Keyring, key: KeyName, value: &[u8]) -> Res
     keyring.open(key, &Wrapped(wrapped.ok_or(Unreadable::Lost)?))?.ok_or(Unreadable::Lost)
 }
 
-/// A copy of a value with its secrets in the clear. It waits a moment for the key.
+/// Returns a copy of a value with its secrets decrypted. Waits briefly for the key.
 pub async fn opened<T: HasSecrets + Clone>(
     state: &State,
     keyring: &Keyring,
@@ -128,7 +128,7 @@ fn replace_in(command: &mut Command, replace: &mut secret::Replace<'_>) {
     }
 }
 
-/// The command with its new secrets sealed; none: it stays as it is.
+/// Returns the command with its new secrets sealed, or `None` if it needs no change.
 pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Option<Command>, ClusterError> {
     let (state, Some(custody)) = (proposer.published.state(), &proposer.custody) else { return Ok(None) };
     let Some((holder, key, mut new)) = destination(&state, command) else { return Ok(None) };
@@ -147,14 +147,14 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
     if !state.seals_secrets() {
         return Ok(None);
     }
-    // The state sees only ciphertext, so it cannot check this.
+    // Validate here, because the state machine sees only ciphertext.
     let is_text = !matches!(holder, SecretHolder::Vm(_) | SecretHolder::User(_));
     if is_text && new.iter().any(|value| value.contains(&0)) {
         return Err(ClusterError::refused("a variable or password cannot contain a NUL character".into()));
     }
     Box::pin(await_project_key(proposer, custody, key.project)).await;
     let plain = stored.iter().filter_map(|it| Some((open(&state, &keyring, key, it).ok()?, it.to_vec())));
-    // The record's present values come first in `stored`, and win.
+    // Reverse, so that the record's current ciphertexts, which come first in `stored`, take precedence.
     let mut forms: BTreeMap<Vec<u8>, Vec<u8>> = plain.rev().collect();
     for value in new.into_iter().filter(|it| secret::is_clear(it)) {
         if let std::collections::btree_map::Entry::Vacant(place) = forms.entry(value) {
@@ -179,7 +179,7 @@ pub(crate) async fn sealed_value(
     Ok(seal(&custody.keyring(), key, value.as_bytes())?)
 }
 
-/// The command that seals what a record has in the clear.
+/// Builds the command that encrypts the secrets which a record still holds in plain text.
 pub(super) fn sealing(
     state: &State,
     keyring: &Keyring,
@@ -198,7 +198,7 @@ pub(super) fn sealing(
     Ok(SealSecrets { basis: state.secrets_basis(&holder), count: clear.len() as u64, sealed, holder })
 }
 
-/// Gives a driver its orders with their secrets in the clear.
+/// Decrypts the secrets in requests before passing them to a driver.
 pub struct OpensSecrets {
     pub driver: Arc<dyn Driver>,
     pub keyring: Keyring,
@@ -216,7 +216,8 @@ impl OpensSecrets {
         let plain =
             opened(&state, &self.keyring, secret::key_of(Some(vm.spec.project)), &order.seed.user_data).await;
         order.seed.user_data = match plain {
-            // User data cannot be set again, and a guest needs it only at its first boot.
+            // Start the VM without its lost user data, which cannot be set again, and is needed only at the
+            // first boot.
             Err(Unreadable::Lost) => Vec::new(),
             other => other.map_err(|error| DriverError::retryable(doing, error))?,
         };

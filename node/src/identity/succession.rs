@@ -17,7 +17,7 @@ use crate::{
     wire::{self, StoreCityKey},
 };
 
-/// Long enough for a sync on a busy disk.
+/// Timeout for storing the key: long enough for a sync on a busy disk.
 const STORED_WITHIN: Duration = Duration::from_secs(5);
 
 pub async fn prepare(

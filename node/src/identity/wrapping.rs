@@ -25,14 +25,15 @@ use tokio::time::Instant;
 use crate::{encryption::await_project_key, proposer::Proposer, secrets, services::Service};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Once all are sealed, a clear secret comes only from a server that has not heard of the encryption yet.
+/// Interval between searches for unencrypted secrets. Once all are encrypted, a new one can only come from a
+/// server that does not yet know that encryption is on.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const SEALED_A_ROUND_MAX: usize = 100;
 
 pub(super) struct Wrapping {
     pub(super) proposer: Proposer,
     pub(super) keys: Keyring,
-    /// The index of a state without clear secrets, and when it was searched.
+    /// The index of the last state found to have no unencrypted secrets, and when it was searched.
     pub(super) searched: Option<(u64, Instant)>,
 }
 
@@ -95,7 +96,7 @@ impl Service for Wrapping {
     }
 }
 
-/// None: nothing is to be done, or the project's key is not here yet.
+/// Returns `None` if nothing needs to change, or the project's key is not here yet.
 fn change(state: &State, keys: &Keyring, resource: &Resource) -> Option<ChangeResource> {
     let name = KeyName { project: resource.project?, resource: resource.id };
     let spec = match &resource.spec {
@@ -114,7 +115,8 @@ fn change(state: &State, keys: &Keyring, resource: &Resource) -> Option<ChangeRe
     Some(ChangeResource { id: resource.id, basis: resource.generation, spec })
 }
 
-/// Wraps its own secret, or else that of the database that it was restored from.
+/// Returns the database with one more secret wrapped by the project's key: its own secret, or else that of
+/// the database it was restored from.
 fn with_wrapped_secret(
     state: &State,
     keys: &Keyring,

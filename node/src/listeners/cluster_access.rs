@@ -61,12 +61,13 @@ use crate::{
     wire::{self, Opening, WantChunk},
 };
 
-/// Another node answers a question about a VM of its own within this, or is taken for unreachable.
+/// Timeout for another node to respond to a query about one of its VMs, after which it counts as unreachable.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than the minute for which a node waits for a task's sandbox: an abandoned request would use up its one connection.
+/// Timeout for opening a terminal. It exceeds the minute for which a node waits for a task's sandbox, because
+/// an abandoned request would use up the task's only connection.
 const TERMINAL_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// This node, as its API sees it.
+/// The API server's access to this node.
 pub struct ClusterAccess {
     pub proposer: Proposer,
     pub engines: Engines,
@@ -82,7 +83,7 @@ pub struct ClusterAccess {
     pub contacts: Arc<Contacts>,
     pub post: Post,
     pub audit: Option<Arc<Archive>>,
-    /// When this node last knew itself up to date.
+    /// When this node last confirmed that its state was current.
     pub fresh: watch::Receiver<Option<Instant>>,
 }
 
@@ -91,7 +92,7 @@ impl ClusterAccess {
         self.proposer.me()
     }
 
-    /// Where a VM runs.
+    /// The node on which a VM runs.
     fn node_of(&self, vm: VmId) -> Result<NodeId, ClusterError> {
         let state = self.proposer.published.state();
         let missing = || ClusterError::NotFound { why: format!("VM {vm} does not exist") };
@@ -103,7 +104,7 @@ impl ClusterAccess {
         identity.ok_or_else(|| internal("this node has no certificate"))
     }
 
-    /// This city, as it signs treaties now.
+    /// Returns the details with which this city signs treaties.
     fn signer<'a>(&self, identity: &'a Identity, by: &'a str) -> Result<Signer<'a>, ClusterError> {
         let state = self.proposer.published.state();
         let city = state.city.as_ref().ok_or_else(|| internal("there is no city yet"))?;
@@ -124,7 +125,8 @@ impl Consensus for ClusterAccess {
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
-        // Another could have it committed, but whoever asked would not see that here.
+        // Refuse if the local log cannot be written. Another node could commit the proposal, but the caller
+        // would not see the result here.
         if let Some(why) = self.proposer.raft.stuck() {
             return Err(ClusterError::ReadOnly { why });
         }
@@ -137,7 +139,7 @@ impl Consensus for ClusterAccess {
     }
 
     async fn propose_many(&self, proposals: Vec<Proposal>) -> Vec<Result<Answer, ClusterError>> {
-        // A removal asks other nodes first: none comes this way.
+        // A node's removal cannot be batched, because it consults other nodes first.
         if proposals.iter().any(|proposal| matches!(proposal.command, Command::RemoveNode(_))) {
             return join_all(proposals.into_iter().map(|proposal| self.propose(proposal))).await;
         }
@@ -191,7 +193,7 @@ impl Nodes for ClusterAccess {
         timeout: Duration,
     ) -> Result<Bytes, ClusterError> {
         if let NodeRequest::FormatDisk(FormatDisk { disk, .. }) = request {
-            // No disk is formatted unless the city's level can record it.
+            // Do not format a disk unless the city's format level can record disks.
             let record = Command::RemoveDisk(RemoveDisk { node, disk });
             self.proposer.release.admits(&record, &self.proposer.published.state(), self.now())?;
         }
@@ -299,7 +301,7 @@ impl Credentials for ClusterAccess {
     }
 
     fn certificate(&self) -> Result<String, ClusterError> {
-        // From its file: it is renewed every few days.
+        // Load the identity from its file, because it is renewed every few days.
         let identity = self.issuer.directory.load().map_err(|error| internal(error.to_string()))?;
         let missing = || ClusterError::NotFound { why: "this server has no certificate yet".into() };
         identity.map(|identity| identity.certificate_pem().to_owned()).ok_or_else(missing)
@@ -344,7 +346,7 @@ impl Storage for ClusterAccess {
     }
 
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
-        // The list of the largest image is twice a chunk.
+        // The chunk list of the largest image is twice the size of a chunk.
         let bytes_max = 2 * CHUNK_BYTES;
         let is_intact = |node: NodeId, bytes: &Bytes| {
             let is_intact = Digest(Sha256::digest(bytes).into()) == piece;

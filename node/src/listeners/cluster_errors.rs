@@ -58,7 +58,7 @@ pub(crate) fn console_error(error: ConsoleError) -> ClusterError {
     }
 }
 
-/// A node refuses a screen as forbidden when the VM has none.
+/// Converts the error of opening a VM's screen. A node answers "forbidden" when the VM has no screen.
 pub(crate) fn screen_error(node: NodeId, error: MeshError) -> ClusterError {
     match error {
         MeshError::Refused { refusal, .. } if refusal.kind == RefusalKind::Forbidden => {

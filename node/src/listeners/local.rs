@@ -42,7 +42,7 @@ use crate::{
     server::SOFTWARE,
 };
 
-/// How long the token that `init` prints is good for.
+/// Validity of the token that `init` prints.
 const FIRST_TOKEN_VALIDITY_MS: u64 = 24 * 3600 * 1000;
 const LEVEL_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The largest body of `/local`.
@@ -73,7 +73,7 @@ pub fn router(daemon: Arc<Daemon>) -> Router {
         .with_state(daemon)
 }
 
-/// Everything else is the city's API, when there is a city.
+/// Passes all other requests to the city's API, if the server belongs to a city.
 async fn member_api(State(daemon): State<Arc<Daemon>>, request: Request) -> Response {
     match daemon.member() {
         Some(member) => match member.local.clone().oneshot(request).await {
@@ -133,7 +133,7 @@ async fn init(
     Ok(Json(LocalInitialised { admin_password: made, ..begun }))
 }
 
-/// What the founder of a city is told.
+/// The response to the founder of a city.
 async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialised, LifeError> {
     let join_token = first_token(member).await?;
     await_level(member).await;
@@ -152,14 +152,14 @@ async fn initialised(daemon: &Daemon, member: &Member) -> Result<LocalInitialise
     })
 }
 
-/// A city starts at the first format level, and its leader raises that within a second. A script's next command needs the
-/// current one.
+/// Waits for the format level to rise. A city starts at the first level, which its leader raises within a
+/// second, and a script's next command needs the current one.
 async fn await_level(member: &Member) {
     let proposer = &member.proposer;
     let mut applied = proposer.published.applied();
     let risen =
         applied.wait_for(|_| proposer.published.state().level_within_reach(proposer.clock.now()).is_none());
-    // The city exists either way, and its password must be shown.
+    // Ignore a timeout: the city exists either way, and its password must be shown.
     let _ = tokio::time::timeout(LEVEL_WAIT_MAX, risen).await;
 }
 
@@ -172,7 +172,8 @@ async fn first_token(member: &Member) -> Result<String, LifeError> {
         secret_digest: token.secret_digest(),
         expires_at: member.proposer.clock.now().plus_ms(FIRST_TOKEN_VALIDITY_MS),
     });
-    // A rebuilt city may have a two-person rule, and no approver can log in before this answer names the new CA.
+    // Act as the leader to be exempt from a rebuilt city's two-person rule. No approver can log in until this
+    // response has named the new CA.
     let has_rule = member.proposer.published.state().tenancy.approvers.contains_key(&None::<ProjectId>);
     let actor = if has_rule { Actor::Leader } else { Actor::Local };
     let answer = member.proposer.command(actor(member.proposer.me()), command).await;
@@ -203,14 +204,16 @@ async fn join(
     }))
 }
 
-/// Whoever asked may have gone, with Ctrl-C. What was begun goes on: half of it would be of no use to anybody.
+/// Runs a change to completion even if the caller disconnects, as with Ctrl-C, because half of a change would
+/// be useless.
 async fn to_its_end<T: Send + 'static>(
     change: impl Future<Output = Result<T, LifeError>> + Send + 'static,
 ) -> Result<T, LifeError> {
     tokio::spawn(change).await.map_err(anyhow::Error::from)?
 }
 
-/// Where a node of the city is, by its address or its name. Of a name's addresses one of the same family as `own` is best.
+/// Resolves a node of the city by its address or name. Among a name's addresses, one of the same family as
+/// `own` is preferred.
 async fn look_up(text: &str, own: SocketAddr) -> Result<SocketAddr, LifeError> {
     let failed = |why: String| LifeError::Invalid { field: "address", why };
     let place = address::read(text).with_port(MESH_PORT);
@@ -284,16 +287,16 @@ fn valid<T, E: std::fmt::Display>(field: &'static str, parsed: Result<T, E>) -> 
     parsed.map_err(|error| LifeError::Invalid { field, why: error.to_string() })
 }
 
-/// 130 bits, in letters and digits that are hard to confuse.
+/// Generates a 130-bit password from letters and digits that are hard to confuse.
 fn make_password() -> String {
     let bytes: [u8; 16] = rand::random();
     BASE32_NOPAD.encode(&bytes).to_lowercase()
 }
 
-/// A problem of the local socket.
+/// An error response of the local socket.
 struct Failure {
     error: LifeError,
-    /// How this server is freed of what keeps it in its city.
+    /// Instructions for resolving what prevents this server from leaving its city.
     held: Option<String>,
 }
 

@@ -22,9 +22,10 @@ use crate::{machine::Published, secrets};
 
 /// The certificates in use; looked up for each handshake and swapped when they are renewed.
 ///
-/// Clients get the one that was made for HTTPS. Where another authority signed it than the city's own, clients that know
-/// ed25519 go on getting the node's, which is what they trust: all but browsers.
-/// A client that asks for the console's host name (SNI) gets the certificate that an administrator has set for it.
+/// Clients get the certificate that was made for HTTPS. If a CA other than the city's own signed it, clients
+/// that support ed25519 (all but browsers) still get the node's certificate, which is the one they trust. A
+/// client that requests the console's host name (SNI) gets the certificate that an administrator has set for
+/// it.
 #[derive(Clone)]
 pub struct Certificate {
     node: Arc<ArcSwap<CertifiedKey>>,
@@ -36,7 +37,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// From the node's identity alone; good for all clients but browsers.
+    /// Builds the certificate from the node's identity alone. It suits all clients except browsers.
     pub fn new(identity: &Identity) -> Result<Self> {
         let node = certified(identity.chain(), identity.key.to_tls())?;
         let node = Arc::new(ArcSwap::from_pointee(node));
@@ -49,7 +50,7 @@ impl Certificate {
         })
     }
 
-    /// Follows the console's certificate in this state.
+    /// Makes the console's certificate track the one in the published state.
     pub fn with_console(self, published: Published, keyring: Keyring) -> Self {
         Self { published, keyring, ..self }
     }
@@ -62,7 +63,7 @@ impl Certificate {
         if let Some(parsed) = self.console.load_full().filter(|parsed| parsed.0 == issued.chain) {
             return Some(parsed.1.clone());
         }
-        // The same parser has accepted it before it was stored.
+        // Errors are not expected here: the same parser accepted the certificate before it was stored.
         let key =
             secrets::open(&state, &self.keyring, scp_model::secret::key_of(None), issued.key.as_bytes())
                 .ok()?;
@@ -137,14 +138,15 @@ fn bind_local(path: &Path) -> Result<UnixListener> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
     }
-    // Bound beside its place and moved there when its mode is right: it is never open to others.
+    // Bind at a temporary path and rename once the mode is set, so that the socket is never open to others.
     let new = path.with_extension("new");
     let _ = std::fs::remove_file(&new);
     let listener =
         UnixListener::bind(&new).with_context(|| format!("cannot listen on {}", path.display()))?;
     std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o600))
         .with_context(|| format!("cannot restrict {} to root", path.display()))?;
-    // Replaces a socket left by a killed scpd; two living ones are kept apart by the data directory's lock.
+    // This replaces a socket left by a killed `scpd`. The data directory's lock prevents two running
+    // instances.
     std::fs::rename(&new, path).with_context(|| format!("cannot place {}", path.display()))?;
     Ok(listener)
 }

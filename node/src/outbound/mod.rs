@@ -18,10 +18,11 @@ use crate::{
     secrets::{self, Unreadable},
 };
 
-/// Shorter than the API waits for a node.
+/// Timeout of a test. It is shorter than the API's timeout for a node.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Makes this process use the city's setting. A locked node cannot read the login, and uses the proxy without it.
+/// Makes this process use the city's outbound proxy setting. A node without the city's secret cannot decrypt
+/// the proxy's login, and uses the proxy without it.
 pub(crate) fn follow(published: Published, keyring: Keyring) {
     outbound::follow(Some(Box::new(move || {
         let state = published.state();
@@ -36,7 +37,7 @@ fn unseal(state: &State, keyring: &Keyring, secret: &str) -> Result<String, Unre
     Ok(String::from_utf8_lossy(&plain).into_owned())
 }
 
-/// Returns the proxy that leads to the destination, and the outcome.
+/// Tests a connection to an outside destination. Returns the proxy that was used, and the outcome.
 pub(crate) async fn test(request: &TestOutbound) -> (Option<String>, Result<(), String>) {
     let url = match Url::parse(&request.url) {
         Ok(url) => url,
@@ -63,7 +64,8 @@ async fn reach(url: &Url, authority: Option<&str>) -> Result<()> {
     let client = outbound::http_client(authority)?.redirect(Policy::none()).build()?;
     let response = client.head(url.clone()).send().await.map_err(reqwest::Error::without_url)?;
     let status = response.status();
-    // Any other status is the destination's: a bucket, for example, refuses a request without a signature.
+    // Only these responses are the proxy's errors. Any other comes from the destination: a bucket, for
+    // example, refuses an unsigned request.
     let is_from_proxy =
         matches!(status.as_u16(), 407 | 502..=504) || response.headers().contains_key("x-squid-error");
     ensure!(!is_from_proxy, "the response has status {status}");

@@ -36,7 +36,7 @@ pub(super) async fn token(client: &MailOauth) -> Result<String> {
         ("client_secret", client.client_secret.as_str()),
         ("scope", client.scope.as_str()),
     ];
-    // A form is encoded as a query is.
+    // A form body has the same encoding as a query string.
     let form = Url::parse_with_params("form:/", fields)?.query().unwrap_or_default().to_owned();
     let http = outbound::http_client(None)?.timeout(TIMEOUT).redirect(Policy::none()).build()?;
     let request = http.post(&client.token_url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");

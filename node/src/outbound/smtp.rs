@@ -20,14 +20,15 @@ use super::oauth;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// RFC 5321, section 4.5.3.2.6: a shorter one causes duplicates.
+/// Timeout for the reply to a message, from RFC 5321, section 4.5.3.2.6. A shorter one causes duplicate mail.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(600);
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// For one transaction. Relays disconnect a client after some errors, and then no recipient would get the mail.
+/// Maximum refused recipients in one transaction. Relays disconnect a client after several errors, and then
+/// no recipient would get the mail.
 const REFUSALS_MAX: usize = 4;
 /// The enhanced status codes (RFC 3463) of a bad recipient, and of a message that is too large.
 const FINAL_STATUSES: [&str; 8] = ["5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.1", "5.2.3", "5.3.4"];
-/// They mark a refusal by policy from a relay without enhanced status codes, such as Exim.
+/// Words that mark a refusal by policy from a relay without enhanced status codes, such as Exim.
 const POLICY_WORDS: [&str; 7] = ["relay", "sender", "auth", "helo", "quota", "limit", "prohibit"];
 const SILENT: &str = "the relay did not respond in time";
 
@@ -46,13 +47,13 @@ pub(crate) fn city_relay(state: &State, keyring: &Keyring) -> Option<MailRelay> 
 #[derive(Clone)]
 pub(crate) struct Refusal {
     pub(crate) code: String,
-    /// It may quote an address.
+    /// The server's reply, which may quote an address.
     pub(crate) text: String,
 }
 
 impl Refusal {
-    /// Relays also reply with 5xx to a wrong sender, greeting or login, and to an exhausted quota. Such a refusal affects all
-    /// mail and can be corrected, so it is not final.
+    /// Whether the refusal is permanent. A 5xx reply alone does not decide that: relays also send it for a
+    /// wrong sender, greeting or login, or an exhausted quota, which affect all mail and can be corrected.
     pub(crate) fn is_final(&self) -> bool {
         let text = self.text.to_ascii_lowercase();
         let status = text.split(' ').next().unwrap_or_default();
@@ -66,7 +67,7 @@ impl Refusal {
     }
 }
 
-/// None for a positive reply. An error means that the connection has failed.
+/// Returns `None` for a positive reply. An error means that the connection has failed.
 fn refusal(reply: Result<Response, Error>) -> Result<Option<Refusal>> {
     let Err(error) = reply else { return Ok(None) };
     let Some(code) = error.status() else { return Err(flat(error)) };
@@ -74,7 +75,7 @@ fn refusal(reply: Result<Response, Error>) -> Result<Option<Refusal>> {
     Ok(Some(Refusal { code: code.to_string(), text: format!("{:.500}", text.replace(['\r', '\n'], " ")) }))
 }
 
-/// lettre's messages include their causes.
+/// Flattens an error, because lettre's messages already include their causes.
 fn flat(error: Error) -> anyhow::Error {
     anyhow::Error::msg(error.to_string())
 }
@@ -82,7 +83,8 @@ fn flat(error: Error) -> anyhow::Error {
 pub(crate) struct Session {
     connection: AsyncSmtpConnection,
     relay: MailRelay,
-    /// A transaction has started, and the relay has not accepted its message.
+    /// Whether the session needs a reset, because a transaction was started and the relay has not accepted
+    /// its message.
     needs_reset: bool,
 }
 
@@ -98,7 +100,8 @@ impl Session {
         )
     }
 
-    /// Returns the recipients who did not get the message. After an error the session is unusable.
+    /// Sends a message, and returns the recipients who did not get it. After an error the session is
+    /// unusable.
     pub(crate) async fn send(
         &mut self,
         recipients: &[String],
@@ -121,7 +124,8 @@ impl Session {
         let (mut accepted, mut refused) = (Vec::new(), Vec::new());
         for recipient in recipients {
             if refused.len() >= REFUSALS_MAX {
-                // At the front, so that the next attempt starts with those that were not tried.
+                // Insert at the front, so that the next attempt starts with the recipients that were not
+                // tried.
                 let untried =
                     Refusal { code: "452".into(), text: "too many other recipients were refused".into() };
                 refused.insert(0, (recipient.clone(), untried));
@@ -147,13 +151,13 @@ impl Session {
         }
         let rewritten = self.relay.rewrites_from.then(|| rewrite_from(message, &self.relay.sender));
         let message = rewritten.as_deref().unwrap_or(message);
-        // lettre ends the last line itself.
+        // Strip the final line ending, because lettre adds its own.
         let sent = self.connection.message(message.strip_suffix(b"\r\n").unwrap_or(message));
         refusal(timeout(MESSAGE_TIMEOUT, sent).await.context(SILENT)?)
     }
 
     pub(crate) async fn close(mut self) {
-        // All replies that matter have arrived.
+        // Ignore errors: all replies that matter have arrived.
         let _ = timeout(QUIT_TIMEOUT, self.connection.abort()).await;
     }
 }

@@ -24,17 +24,19 @@ use crate::{
     wire::{self, CallError, GetStanding},
 };
 
-/// A node that is up answers within milliseconds; one that was never reached has to be connected to first.
+/// Timeout of a query. A live node responds within milliseconds, but a connection may have to be opened
+/// first.
 const ASK_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// The same for one that did not answer a moment ago: whoever asks for the status again does not wait as long again.
+/// The timeout for a node that did not respond a moment ago, so that a repeated status request does not wait
+/// as long again.
 const ASK_AGAIN_TIMEOUT: Duration = Duration::from_millis(200);
 const ASKED_RECENTLY: Duration = Duration::from_secs(10);
-/// For so long one round of questions serves everybody who wants to know.
+/// How long the results of one round of probes are reused for all callers.
 const GOOD_FOR: Duration = Duration::from_millis(200);
-/// Nobody reads more than that, and each question costs the city a message.
+/// Maximum number of nodes to probe. Each probe costs a message, and nobody reads a longer list.
 const ASKED_MAX: usize = 100;
 
-/// Asks the other nodes how they are.
+/// Queries the other nodes for their status.
 pub struct Contacts {
     proposer: Proposer,
     live: LiveNodes,
@@ -45,7 +47,7 @@ pub struct Contacts {
     undelivered: watch::Sender<BTreeMap<ResourceId, String>>,
     /// Partner cities that this node, as the leader, cannot reach.
     pub cut_links: watch::Sender<BTreeMap<ResourceId, scp_cluster::CutLink>>,
-    /// Locked while others are asked: who comes meanwhile waits for the same answers.
+    /// Locked while other nodes are probed, so that concurrent callers wait for the same responses.
     known: Mutex<Known>,
 }
 
@@ -57,7 +59,8 @@ struct Known {
 }
 
 impl Contacts {
-    /// `own`: when this node last knew itself up to date, and what keeps failing on it.
+    /// `own` provides this node's part of the status: when it last knew that it was up to date, and its
+    /// persistent failures.
     pub fn new(
         proposer: Proposer,
         live: LiveNodes,
@@ -78,12 +81,12 @@ impl Contacts {
         }
     }
 
-    /// Which addresses do not take this node's warnings.
+    /// Records which alert addresses do not accept this node's warnings.
     pub fn undelivered(&self, undelivered: BTreeMap<ResourceId, String>) {
         self.undelivered.send_replace(undelivered);
     }
 
-    /// How this node is.
+    /// This node's own status.
     pub fn own(&self) -> Standing {
         Standing {
             clock: self.proposer.clock.own(),
@@ -109,7 +112,7 @@ impl Contacts {
         }
     }
 
-    /// Itself and the others, the voters first.
+    /// Queries this node and the others, voters first.
     pub async fn ask_all(&self) -> BTreeMap<NodeId, Contact> {
         let mut known = self.known.lock().await;
         if known.asked_at.is_none_or(|at| at.elapsed() >= GOOD_FOR) {
@@ -146,7 +149,7 @@ impl Contacts {
         known.contacts = Arc::new(answers.into_iter().map(contact).collect());
     }
 
-    /// None: there was no answer.
+    /// Returns `None` if the node did not respond.
     async fn ask(&self, node: NodeId, within: Duration) -> Option<Contact> {
         let error = match wire::call(&*self.proposer.transport, node, GetStanding {}, within).await {
             Ok(standing) => return Some(Contact::Answers(Some(standing))),
@@ -154,7 +157,8 @@ impl Contacts {
             Err(CallError::Mesh(error)) => error,
         };
         match error {
-            // It is there: an older release does not know the question, a busy one has no time for it.
+            // A refusal shows that the node is alive: it runs an older release that does not know the
+            // request, or is busy.
             MeshError::Refused { .. } | MeshError::Busy { .. } => Some(Contact::Answers(None)),
             MeshError::Unreachable { .. }
             | MeshError::Timeout { .. }

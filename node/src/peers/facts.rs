@@ -23,21 +23,22 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Without a majority to confirm it, the own clock has to do.
+/// If no quorum confirms the time within this limit, the local clock is used.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
-/// Unplanned leader changes in ten minutes that a few failed servers do not explain.
+/// This many unplanned leader changes in ten minutes raise a warning. A few failed servers do not explain
+/// that many.
 const FREQUENT_ELECTIONS: usize = 10;
 
-/// Gossips from the moment at which the city is known.
+/// Publishes this node's facts by gossip, as soon as the city is known.
 pub struct Facts {
     pub proposer: Proposer,
     pub roster: watch::Receiver<Arc<Roster>>,
     pub measure: Box<dyn Measure>,
-    /// Told what the others say.
+    /// Receives the data that other nodes report.
     pub live: LiveNodes,
 }
 
-/// What a server has to spare at the moment.
+/// A server's currently free resources.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Measured {
     /// Load average of the last minute, in percent of one core.
@@ -45,9 +46,9 @@ pub struct Measured {
     pub memory_mib_free: u64,
     /// `None` while the disk does not respond.
     pub disk_mib_free: Option<u64>,
-    /// Of disks that were added for volumes.
+    /// Free space on the disks that were added for volumes.
     pub disks_mib_free: BTreeMap<DiskId, u64>,
-    /// Heads of volumes that run the program from before an upgrade.
+    /// Number of volume heads that still run the program from before an upgrade.
     pub old_heads: Option<usize>,
     pub problems: Vec<ServerProblem>,
 }
@@ -86,7 +87,8 @@ impl Facts {
     }
 
     async fn start(&self, stop: &CancellationToken) -> Option<Gossip> {
-        // Others take a node that begins at an earlier time than before for an old message.
+        // Wait for the clock's confirmation. If our start time is earlier than the previous one, other nodes
+        // treat our messages as stale.
         tokio::select! {
             () = stop.cancelled() => return None,
             () = self.proposer.clock.confirmed(CONFIRMED_WITHIN) => {}
@@ -104,7 +106,8 @@ impl Facts {
         }
     }
 
-    /// `published` has the gauges that have had a value. The others are left out while they are empty.
+    /// Publishes the measurements by gossip. An empty gauge is omitted unless it has had a value before;
+    /// `published` tracks those.
     fn publish(&self, gossip: &Gossip, measured: Measured, uptime_s: u64, published: &mut BTreeSet<&str>) {
         let Measured {
             load_percent,
@@ -119,7 +122,7 @@ impl Facts {
         let gauges = [
             (live::UPTIME, uptime_s.to_string()),
             (live::LOAD, load_percent.to_string()),
-            // In steps: what changes is sent on by every node.
+            // Round to steps, because every node gossips each change.
             (live::MEMORY, (memory_mib_free / 64 * 64).to_string()),
             (
                 live::DISK,
@@ -142,7 +145,7 @@ impl Facts {
     }
 }
 
-/// What programs can have without anything being written out.
+/// Memory that programs can allocate without anything being paged out.
 pub(crate) fn memory_mib_free() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));

@@ -28,22 +28,24 @@ use crate::{
     wire::{self, GetWhereabouts},
 };
 
-/// Time for a dial to the address before.
+/// Interval between attempts, which leaves time to dial the previous address.
 const INTERVAL: Duration = Duration::from_secs(3);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Names are looked up at the same time, and each look-up may wait for a server that is gone, too.
+/// Maximum number of missing members searched for at a time. Their names are resolved concurrently, and each
+/// lookup may wait for a server that is also down.
 const MISSING_MAX: usize = 8;
-/// Whoever renews a lease may be without an address for moments.
+/// How long this server may lack its own address before `scpd` restarts. Renewing a DHCP lease can remove the
+/// address briefly.
 const WITHOUT_ADDRESS_MAX: Duration = Duration::from_secs(30);
 
-/// Where members are, by their open connections.
+/// Returns the members' addresses, taken from their open connections.
 pub type Whereabouts = Arc<dyn Fn() -> Vec<(NodeId, SocketAddr)> + Send + Sync>;
 
-/// Looks for members that this node does not reach.
+/// Searches for members that this node cannot reach.
 pub struct Finder {
     pub mesh: Mesh,
     pub proposer: Proposer,
-    /// Told by hand.
+    /// Addresses that were entered manually.
     told: Mutex<BTreeMap<NodeId, SocketAddr>>,
 }
 
@@ -68,7 +70,7 @@ impl Service for PeerAddresses {
         if is_here(self.own) {
             self.here_at = Instant::now();
         } else if self.here_at.elapsed() >= WITHOUT_ADDRESS_MAX {
-            // The process ends. Its next start takes the address that there is then.
+            // End the process. The next start uses the server's new address.
             panic!("this server has no longer the address {}", self.own);
         }
         self.finder.look(&mut self.turns).await;
@@ -96,7 +98,7 @@ impl Finder {
         self.set_address(node, address);
     }
 
-    /// `own`: the address at which this server listens.
+    /// Creates the service. `own` is the address at which this server listens.
     pub fn service(self: Arc<Self>, own: IpAddr) -> PeerAddresses {
         PeerAddresses { finder: self, own, here_at: Instant::now(), turns: BTreeMap::new() }
     }
@@ -120,7 +122,7 @@ impl Finder {
         );
     }
 
-    /// Where those that this node reaches have others connected.
+    /// Asks the reachable nodes at which addresses they are connected to the others.
     async fn ask(&self, connected: &BTreeSet<NodeId>) -> Vec<(NodeId, SocketAddr)> {
         let answers = join_all(connected.iter().take(MISSING_MAX).map(async |node| {
             wire::call(&*self.proposer.transport, *node, GetWhereabouts {}, ASK_TIMEOUT).await.ok()
@@ -128,7 +130,7 @@ impl Finder {
         answers.await.into_iter().flatten().flatten().collect()
     }
 
-    /// All that may lead to it, the likeliest first; never none.
+    /// Returns the candidate addresses of a node, most likely first. The list is never empty.
     async fn places(&self, node: &Node, heard: &[(NodeId, SocketAddr)]) -> (NodeId, Vec<SocketAddr>) {
         let known = node.profile.mesh_address;
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner).get(&node.id).copied();

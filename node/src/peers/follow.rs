@@ -16,18 +16,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::machine::Published;
 
-/// The mesh's address book.
+/// Updates the mesh's address book.
 pub type SetAddress = Arc<dyn Fn(NodeId, Option<SocketAddr>) + Send + Sync>;
 
 fn authority(state: &State) -> Option<&String> {
     state.city.as_ref().map(|city| &city.ca_certificate)
 }
 
-/// Where the followers listen.
+/// Keeps the mesh's addresses, member list, watchlist and gossip roster in line with the state.
 pub struct Follow {
     pub published: Published,
     pub raft: Raft,
-    /// Tells the mesh where a member listens now; none: it is a member no more.
+    /// Passes a member's current address to the mesh. `None` means that it is no longer a member.
     pub set_address: SetAddress,
     pub members: watch::Sender<Option<Arc<Members>>>,
     pub watchlist: watch::Sender<Arc<Watchlist>>,

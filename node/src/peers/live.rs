@@ -10,19 +10,20 @@ use scp_mesh::gossip::{FACT_VALUE_BYTES_MAX, Facts, View};
 use scp_model::{DiskId, NodeId};
 use tokio::time::Instant;
 
-/// Names of the facts; they travel with every exchange, so there are few.
+/// Keys of the gossip facts. They are sent with every exchange, so there are few.
 pub const SOFTWARE: &str = "software";
-/// Seconds since `scpd` was started: differs from one telling to the next, which shows that a node was heard again.
+/// Seconds since `scpd` started. The value changes with each report, so receivers can tell that the node is
+/// still sending.
 pub const UPTIME: &str = "uptime_s";
 pub const LOAD: &str = "load_percent";
 pub const MEMORY: &str = "memory_mib_free";
 pub const DISK: &str = "disk_mib_free";
-/// `ID:MIB,…` of disks that were added for volumes, those with least room first; as many as a fact has room for.
+/// Free space of added disks as `ID:MIB,…`, fullest first, truncated to the size limit of a fact.
 pub const DISKS: &str = "disks_mib_free";
-/// How far the server's clock is ahead of the city's time; 0 when it is good.
+/// How far the server's clock is ahead of the city's time, or 0 if it is correct.
 pub const CLOCK: &str = "clock_ahead_s";
 pub const OLD_HEADS: &str = "old_heads";
-/// Each has one [`ServerProblem`] a line.
+/// Each of these keys holds one [`ServerProblem`] per line.
 const PROBLEMS: [&str; 4] = ["problems_1", "problems_2", "problems_3", "problems_4"];
 
 struct Heard {
@@ -77,12 +78,12 @@ fn decode_problems(facts: &Facts) -> Vec<ServerProblem> {
     lines.flat_map(serde_json::from_str).collect()
 }
 
-/// The latest of each node.
+/// The latest gossip facts of each node.
 #[derive(Clone, Default)]
 pub struct LiveNodes(Arc<RwLock<BTreeMap<NodeId, Heard>>>);
 
 impl LiveNodes {
-    /// Takes in what gossip knows now.
+    /// Updates the facts from the current gossip view.
     pub fn hear(&self, view: &View) {
         let now = Instant::now();
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);

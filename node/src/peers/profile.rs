@@ -19,18 +19,19 @@ use crate::{
     services::Service,
 };
 
-/// What is true of this server, given what the city knows of it; none: it cannot be told at the moment.
+/// Computes this server's actual profile from the one that the city knows; `None` if it cannot be determined
+/// at the moment.
 pub type Truth = Box<dyn Fn(&NodeProfile) -> Option<NodeProfile> + Send + Sync>;
 
-/// Tells the city when this server is not what the state says.
+/// Notifies the city when this server differs from its profile in the state.
 pub struct Profile {
     pub proposer: Proposer,
     pub truth: Truth,
-    /// It may change when this does.
+    /// The profile may change when this value does.
     pub compute: watch::Receiver<Compute>,
 }
 
-/// What the server finds out about itself, and what its configuration says of it.
+/// Combines what the server detects about itself with its configuration.
 pub fn truth(server: Arc<Server>, config: Arc<Config>) -> Truth {
     Box::new(move |known| {
         let known_names = Names {
@@ -65,7 +66,8 @@ impl Service for ProfileUpdates {
     async fn wait(&mut self) {
         tokio::select! {
             Ok(()) = self.profile.compute.changed() => {}
-            // A rejected update is a log entry too, and must not start the next one.
+            // After a failure, do not wake on new log entries: a rejected update is an entry too, and would
+            // trigger the next attempt in a loop.
             Ok(()) = self.applied.changed(), if !self.has_failed => {}
             else => std::future::pending().await,
         }
@@ -77,7 +79,7 @@ impl Profile {
         ProfileUpdates { applied: self.proposer.published.applied(), profile: self, has_failed: false }
     }
 
-    /// The true profile, when the state has another.
+    /// Returns the node's actual profile if it differs from the one in the state.
     fn outdated(&self, state: &State) -> Option<NodeProfile> {
         let known = &state.nodes.get(&self.proposer.me())?.profile;
         let mut profile = (self.truth)(known)?;

@@ -24,24 +24,26 @@ use scp_model::{
 use scp_state::State;
 use tokio::{net::TcpStream, time::Instant};
 
-/// A node that has been silent for so long is asked about: long before it is declared down, so that nothing waits
-/// for the answer then.
+/// A node's server is probed after this much silence. That is long before the node is declared down, so the
+/// result is ready by then.
 const SILENCE_MS_MIN: u64 = 300;
-/// Between two questions about one server.
+/// Interval between two probes of one server.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A kernel answers within a millisecond, or a lost packet later; sent again after a second.
+/// Timeout of a probe. A kernel responds within a millisecond, and a lost packet is retransmitted after a
+/// second.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_200);
-/// A server that has answered none of several questions for so long is not there.
+/// A server that has responded to none of several probes for this long counts as gone.
 const GONE_AFTER: Duration = Duration::from_millis(1_500);
 
-/// The leader looks several times a second; after a longer pause it stood still, or did not lead.
+/// Maximum gap between the leader's checks, which run several times a second. A longer gap means that it was
+/// stalled or not the leader.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Asks the kernel of a server at that address.
+/// Probes the kernel of the server at an address.
 pub type AskKernel = Arc<dyn Fn(NodeId, SocketAddr) -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// By TCP, where `scpd` listens for HTTPS: a kernel accepts or refuses the connection, whatever `scpd` does. Nothing is
-/// concluded from loopback: there every address is this machine, and a server is no more than its process.
+/// Probes by a TCP connection to `scpd`'s HTTPS port: a live kernel accepts or refuses it even if `scpd` is
+/// down. Loopback addresses prove nothing, because there all servers are processes on this machine.
 pub fn by_tcp() -> AskKernel {
     Arc::new(|_, address| {
         Box::pin(async move { !address.ip().is_loopback() && kernel_answers(address).await })
@@ -56,15 +58,16 @@ async fn kernel_answers(address: SocketAddr) -> bool {
     }
 }
 
-/// Where a node's kernel is asked: the port of its HTTPS, at the address where the others reach it.
+/// The address for probing a node's kernel: its HTTPS port, at the address where the others reach it.
 pub fn address_of(node: &Node) -> SocketAddr {
     SocketAddr::new(node.profile.mesh_address.ip(), node.profile.api_address.port())
 }
 
-/// Whoever announced a restart is gone within so many milliseconds: what happens later is another matter.
+/// A node that announced a restart is expected to go down within this many milliseconds. A later outage is
+/// treated as unrelated.
 const GONE_WITHIN_MS: u64 = 60_000;
 
-/// What the leader knows of silent nodes' servers.
+/// The leader's checks of the servers of unresponsive nodes.
 #[derive(Clone)]
 pub struct ServerChecks {
     ask: AskKernel,
@@ -73,7 +76,7 @@ pub struct ServerChecks {
 
 #[derive(Debug, Default)]
 struct Checks {
-    /// When the leader last looked.
+    /// When the leader last checked.
     looked_at: Option<Instant>,
     of: BTreeMap<NodeId, Check>,
     /// When nodes announced that their servers restart.
@@ -83,7 +86,7 @@ struct Checks {
 #[derive(Debug, Clone, Copy)]
 struct Check {
     asked_at: Instant,
-    /// When it answered last; at first, when the first question was asked.
+    /// When the server last responded; initially, when the first probe was sent.
     there_at: Instant,
 }
 
@@ -96,13 +99,13 @@ impl ServerChecks {
         self.checks.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// The node's server is about to restart, and its VMs start there again.
+    /// Records that the node's server is about to restart, and that its VMs will start there again.
     pub fn announce(&self, node: NodeId, now: Timestamp) {
         self.checks().announced.insert(node, now);
     }
 
-    /// Nodes whose servers are there, or have not been asked for long enough to say that they are not. Asks again
-    /// where it is time to; called several times a second.
+    /// Nodes whose servers respond, or have not been probed for long enough to conclude otherwise. Probes
+    /// again where due; called several times a second.
     pub fn servers_there(
         &self,
         state: &State,
@@ -116,7 +119,7 @@ impl ServerChecks {
             Liveness::Down { since, .. } => time.since_ms(since) < GRACE_MS,
         };
         let mut checks = self.checks();
-        // After a pause of our own nobody is judged by what was not heard meanwhile.
+        // If this node itself was stalled, do not count the missed responses against any server.
         let goes_on = checks.looked_at.is_some_and(|at| now - at < PAUSE_MAX);
         checks.looked_at = Some(now);
         let before = std::mem::take(&mut checks.of);

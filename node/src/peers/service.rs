@@ -43,7 +43,8 @@ use crate::{
     wire::{self, Opening, PeerRequest},
 };
 
-/// The parts that answer. They need the mesh and the mesh needs the service, so they come later.
+/// The components that handle requests. They are set later, because they need the mesh and the mesh needs the
+/// service.
 pub struct Parts {
     pub admitter: Admitter,
     pub issuer: Arc<Issuer>,
@@ -58,14 +59,14 @@ pub struct Parts {
     pub probes: ProbeCache,
     pub audit: Option<Arc<Archive>>,
     pub custody: Option<Arc<Custody>>,
-    /// Set when the links with other cities are.
+    /// Set together with the links to other cities.
     pub vaults: ArcSwapOption<Vaults>,
     /// Never set in simulations.
     pub backups: ArcSwapOption<Backups>,
 }
 
-/// The node's [`Service`]. The mesh holds it, and its parts hold the mesh: it is open only while the node
-/// is up, so that neither outlives the node.
+/// The node's [`Service`]. It holds its parts only while the node is up, because they hold the mesh, which
+/// holds the service: the cycle would otherwise outlive the node.
 #[derive(Default)]
 pub struct NodeService {
     parts: ArcSwapOption<Parts>,
@@ -75,12 +76,12 @@ pub struct NodeService {
 }
 
 impl NodeService {
-    /// Opens for business.
+    /// Starts serving requests.
     pub fn open(&self, parts: Parts) {
         self.parts.store(Some(Arc::new(parts)));
     }
 
-    /// None: it is not open, or this node holds no keys.
+    /// Returns `None` if the service is not open, or this node holds no keys.
     pub fn custody(&self) -> Option<Arc<Custody>> {
         self.parts.load().as_ref()?.custody.clone()
     }
@@ -90,12 +91,12 @@ impl NodeService {
         self.parts.load().as_ref().map(|parts| parts.keyring()).unwrap_or_default()
     }
 
-    /// Serves users' programs from now on.
+    /// Starts serving clients of the binary API.
     pub fn open_to_clients(&self, native: Native) {
         self.clients.store(Some(Arc::new(native)));
     }
 
-    /// Reads files from backups from now on.
+    /// Starts serving requests for files from backups.
     pub fn open_to_files(&self, reader: FileReader) {
         self.files.store(Some(Arc::new(reader)));
     }
@@ -130,7 +131,7 @@ impl NodeService {
             .backups()
     }
 
-    /// Lets go of all parts.
+    /// Drops all components.
     pub fn close(&self) {
         self.clients.store(None);
         self.files.store(None);
@@ -158,7 +159,8 @@ impl Service for NodeService {
         let parts = self.parts()?;
         match lane {
             Lane::Raft => Ok(parts.admitter.proposer.raft.answer(from, request).await),
-            // Apart: what these need would be copied with each request of the busiest lane.
+            // Boxed, because these large futures would otherwise be copied with each request on the busiest
+            // channel.
             Lane::Forward => Box::pin(parts.forwarded(from, &request)).await,
             Lane::Bulk => Box::pin(chunks::serve(&*parts.engines.images, &request)).await,
             Lane::Probe => parts.observer.answer(&request),
@@ -300,7 +302,7 @@ impl Parts {
             PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
             PeerRequest::GetStanding(it) => {
                 let mut own = self.contacts.own();
-                // Release 0.2 cannot decode these.
+                // Omit the fields that release 0.2 cannot decode.
                 if state().level < Level::THIRD {
                     own.cut_links.clear();
                     own.failing_services.clear();
@@ -446,8 +448,8 @@ fn relay(
     })
 }
 
-/// The same, but the end of the peer's input closes both directions. A task takes only that as a hangup, and a silent one
-/// would otherwise outlive its user.
+/// Like `relay`, but the end of the peer's input closes both directions. A task recognises only that as a
+/// hangup, so an idle task would otherwise outlive its user's session.
 fn relay_terminal(local: tokio::net::UnixStream) -> StreamHandler {
     use tokio::io::{AsyncWriteExt, copy};
     Box::new(move |duplex| {

@@ -21,11 +21,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::audit::missed::{Gap, Page};
 
 scp_cluster::requests! {
-    /// What only nodes ask of each other.
+    /// Requests that only nodes send to each other.
     pub enum PeerRequest {
         /// Commits a log entry. Only the leader can.
         [0] Propose { entry: Bytes } -> Proposed;
-        /// The key that seals the authority's key. Only voters get it.
+        /// Fetches the key that seals the CA's key. Only voters receive it.
         [1] GetCityKey {} -> [u8; 32];
         /// Admits a new server, for a node that cannot issue certificates itself.
         [2] Admit { public_key: PublicKey, address: SocketAddr, request: Box<JoinRequest> }
@@ -34,7 +34,8 @@ scp_cluster::requests! {
         [5] HoldsCityKey {} -> bool;
         /// Commits log entries in this order. Only the leader can.
         [6] ProposeMany { entries: Vec<Bytes> } -> Vec<Proposed>;
-        /// Where another server with the sender's identity runs; the sender is at this address.
+        /// Returns the address of another server with the sender's identity, if there is one. `address` is
+        /// the sender's.
         [7] WhoElse { address: SocketAddr } -> Option<SocketAddr>;
         /// The term and index of the node's last log entry.
         [10] GetLastEntry {} -> Option<(u64, u64)>;
@@ -46,9 +47,9 @@ scp_cluster::requests! {
         [13] GetWhereabouts {} -> Vec<(NodeId, SocketAddr)>;
         /// The node's own health.
         [14] GetStanding {} -> Standing;
-        /// The sender's server restarts, and its VMs wait for it.
+        /// Announces that the sender's server is restarting, and that its VMs wait for it.
         [16] AnnounceRestart {} -> ();
-        /// The last of these entries of the audit log that the node has.
+        /// Fetches the newest audit log entries that the node has within the gap.
         [18] GetAuditPage { gap: Gap } -> Option<Page>;
         /// Whether the server has a backup folder, and which repository is in it.
         [19, 0] LookAtFolder { folder: String } -> Option<Option<Digest>>;
@@ -56,20 +57,21 @@ scp_cluster::requests! {
         [19, 1] PrepareFolder { folder: String, passphrase: String, key: String } -> Result<Digest, String>;
         /// The backups in the folder of a schedule.
         [19, 2] ListBackups { schedule: ResourceId } -> Vec<SavedVolume>;
-        /// Certifies the key with which the sender's proxy answers for a database. Only voters can.
+        /// Issues the certificate that the sender's proxy presents to a database's clients. Only voters can.
         [22] CertifyDatabase { database: ResourceId, public_half: Bytes } -> HttpsPapers;
-        /// The same for one host name of the sender's router.
+        /// Certifies the key with which the sender's router serves one host name.
         [33] CertifyRouter { name: String, public_half: Bytes } -> HttpsPapers;
-        /// Writes what the node has cached of a share's file system to the volume.
+        /// Flushes the node's cached writes of a share's file system to the volume.
         [63] SyncShare { volume: ResourceId } -> Result<(), String>;
         /// Takes a snapshot of volumes whose heads are on the node.
         [237] TakeSnapshot { vm: Option<VmId>, volumes: Vec<ResourceId>, owner: SnapshotOwner }
             -> Result<Option<TakenSnapshot>, String>;
-        /// How far the node is with its shutdown.
+        /// Fetches the stage of the node's shutdown.
         [82] GetShutdownStage {} -> crate::shutdown::Stage;
-        /// Stores a share of a secret that is about to become the city's.
+        /// Stores this node's share of a new secret, before that becomes the city's secret.
         [115] StoreShare { share: scp_keys::Share } -> ();
-        /// The node's share of the secret of that dealing, or the secret.
+        /// Returns the node's share of the city's secret, or the secret itself. `check` identifies which
+        /// split of the secret is meant.
         [116] GetKeyPart { check: Digest } -> Option<scp_keys::Part>;
         /// Stores the key of a CA that is about to replace the city's.
         [119] StoreCityKey { authority: Digest, key: [u8; 32] } -> ();
@@ -79,26 +81,26 @@ scp_cluster::requests! {
 /// The reply to [`Propose`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proposed {
-    /// Applied; the machine's answer.
+    /// The proposal was applied; holds the state machine's response.
     Applied(Bytes),
-    /// Nothing was written: ask that one.
+    /// Nothing was written; retry at the given leader.
     NotLeader(Option<NodeId>),
-    /// Nothing was written.
+    /// Nothing was written, because the leader's disk is full or failing.
     ReadOnly(String),
-    /// Nothing was written.
+    /// Nothing was written, because the leader is overloaded.
     Overloaded,
-    /// It may or may not have been written.
+    /// The proposal may or may not have been written.
     Unknown(String),
 }
 
-/// A request on the bulk lane: content by its digest.
+/// A request on the bulk channel for content, by its digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantChunk {
     pub digest: Digest,
     pub bytes_max: u64,
 }
 
-/// What a byte stream is for.
+/// The purpose of a byte stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Opening {
     Console {
@@ -109,7 +111,7 @@ pub enum Opening {
         vm: VmId,
         port: u16,
     },
-    /// A question to another city, over a link that the asked node has.
+    /// A query to another city, over a link of the receiving node.
     City {
         treaty: ResourceId,
     },
@@ -118,7 +120,8 @@ pub enum Opening {
         schedule: ResourceId,
         backup: Box<SavedVolume>,
     },
-    /// Hold the writes to these volumes of a VM of yours, while I freeze their replicas.
+    /// Asks the receiver to hold writes to these volumes of one of its VMs, while the sender freezes their
+    /// replicas.
     HoldVm {
         vm: VmId,
         volumes: Vec<ResourceId>,
@@ -159,12 +162,12 @@ pub async fn call<R: Request>(
     unpack(Lane::Forward, &reply).map_err(CallError::Format)
 }
 
-/// Packs a message.
+/// Serialises a message.
 pub fn pack<T: Serialize>(message: &T) -> Result<Bytes, Refusal> {
     encode(VERSION, message).map(Bytes::from).map_err(|error| unreadable(&error))
 }
 
-/// Unpacks a message of a lane.
+/// Decodes a message received on a channel.
 pub fn unpack<T: DeserializeOwned>(lane: Lane, bytes: &[u8]) -> Result<T, Refusal> {
     decode(VERSION, bytes, lane.limits().bytes_max).map_err(|error| unreadable(&error))
 }

@@ -7,7 +7,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// Runs one job at a time, on a thread of its own: the runtime would wait for a blocking task when `scpd` stops.
+/// Runs one job at a time, on its own thread. A Tokio blocking task would not do, because the runtime waits
+/// for those when `scpd` stops.
 #[derive(Default)]
 pub(super) struct Check<T> {
     started: Option<Instant>,
@@ -16,7 +17,8 @@ pub(super) struct Check<T> {
 }
 
 impl<T: Clone + Send + 'static> Check<T> {
-    /// Returns the result of a job that has just ended, and starts `job` if the last one started `interval` ago.
+    /// Returns the result of a job that has just ended, and starts `job` if the last one started at least
+    /// `interval` ago.
     pub(super) fn poll(&mut self, interval: Duration, job: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let ended = match self.running.as_mut().map(oneshot::Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return None,

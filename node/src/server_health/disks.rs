@@ -14,18 +14,18 @@ use tokio::time::Instant;
 use super::check::Check;
 
 const INTERVAL: Duration = Duration::from_secs(9);
-/// After a slow sync, so that a verdict takes less than a minute.
+/// Probe interval after a slow sync. It is short, so that a slow disk is recognised within a minute.
 const SUSPECT_INTERVAL: Duration = Duration::from_secs(3);
-/// A healthy spinning disk needs a fraction of this.
+/// Sync duration that counts as slow. A healthy spinning disk needs a fraction of it.
 const SLOW: Duration = Duration::from_millis(100);
-/// A disk becomes slow when so many syncs in a row are slow, and stays so while most of them are.
+/// A disk counts as slow after this many consecutive slow syncs, and stays so while most of them are slow.
 const SAMPLES: usize = 8;
 const HUNG_AFTER: Duration = Duration::from_secs(20);
 
 pub(super) struct DiskProbe {
     dir: PathBuf,
     check: Check<Duration>,
-    /// The newest first.
+    /// Samples, newest first.
     samples: VecDeque<Duration>,
     is_slow: bool,
 }
@@ -38,7 +38,7 @@ impl DiskProbe {
     pub(super) fn poll(&mut self, disk: Option<u32>) -> Option<ServerProblem> {
         let is_suspect = self.is_slow || self.samples.front().is_some_and(|last| *last >= SLOW);
         let (interval, dir) = (if is_suspect { SUSPECT_INTERVAL } else { INTERVAL }, self.dir.clone());
-        // Full and failed disks have warnings of their own.
+        // Ignore errors, because full and failed disks have their own warnings.
         if let Some(sample) = self.check.poll(interval, move || sync_time(&dir).unwrap_or_default()) {
             self.record(sample);
         }
@@ -63,7 +63,7 @@ impl DiskProbe {
     }
 }
 
-/// The file is closed after each probe, so that its disk can be unmounted.
+/// Measures the duration of a sync. The file is closed after each probe, so that its disk can be unmounted.
 fn sync_time(dir: &Path) -> io::Result<Duration> {
     let file = tempfile::tempfile_in(dir)?;
     let sync = || {
@@ -71,7 +71,7 @@ fn sync_time(dir: &Path) -> io::Result<Duration> {
         file.write_all_at(&[1; 4096], 0)?;
         file.sync_data().map(|()| started.elapsed())
     };
-    // The first sync also commits the file system's journal, with other programs' changes.
+    // Repeat a slow first sync, because it also commits other programs' changes in the file system's journal.
     let first = sync()?;
     if first < SLOW { Ok(first) } else { sync() }
 }

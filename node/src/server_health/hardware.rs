@@ -15,7 +15,7 @@ pub(super) fn degraded() -> Vec<ServerProblem> {
     problems
 }
 
-/// The line after an array's name has one character for each member, as in `[U_]`.
+/// Parses `/proc/mdstat`. The line after an array's name has one character for each member, as in `[U_]`.
 fn degraded_arrays(mdstat: &str) -> Vec<ServerProblem> {
     let arrays = mdstat.lines().zip(mdstat.lines().skip(1)).filter_map(|(line, next)| {
         let (array, members) =
@@ -31,10 +31,10 @@ fn members_down(bond: &str, status: &str) -> Vec<ServerProblem> {
     names.map(|member| ServerProblem::BondDegraded { bond: bond.into(), member: member.into() }).collect()
 }
 
-/// Finds nothing without smartmontools.
+/// Lists the disks that SMART reports as failing. Finds nothing unless smartmontools is installed.
 pub(super) fn failing_disks() -> Vec<ServerProblem> {
     failing(|arguments| {
-        // The exit status is a bit mask that is also set for a failing disk.
+        // Ignore the exit status, a bit mask that is also nonzero for a failing disk.
         let limit = Limit::Deadline(Duration::from_secs(60));
         let output = blocking::output(Command::new("smartctl").arg("--json").args(arguments), limit);
         output.ok().and_then(|output| serde_json::from_slice(&output.stdout).ok()).unwrap_or_default()
@@ -42,7 +42,7 @@ pub(super) fn failing_disks() -> Vec<ServerProblem> {
 }
 
 fn failing(smartctl: impl Fn(&[&str]) -> Value) -> Vec<ServerProblem> {
-    // `--scan` alone would take SATA disks for SCSI disks.
+    // Use `--scan-open`, because `--scan` would take SATA disks for SCSI disks.
     let scan = smartctl(&["--scan-open"]);
     let failing = scan["devices"].as_array().into_iter().flatten().filter_map(|found| {
         let (device, device_type) = (found["name"].as_str()?, found["type"].as_str()?);

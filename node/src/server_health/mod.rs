@@ -20,11 +20,12 @@ use crate::{
     server::Server,
 };
 
-/// RAID arrays and bonds are read from `/proc`.
+/// Interval at which RAID arrays and bonds are read from `/proc`.
 const REDUNDANCY_INTERVAL: Duration = Duration::from_secs(30);
-/// The default of smartd.
+/// The same interval as smartd's default.
 const SMART_INTERVAL: Duration = Duration::from_secs(1800);
-/// Free space that takes longer to measure is gossiped as unknown: an outdated value could purge the trash.
+/// Timeout for measuring free space. After it, the space is gossiped as unknown, because an outdated value
+/// could trigger a purge of the trash.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct ServerMonitor {
@@ -34,7 +35,7 @@ pub struct ServerMonitor {
     system_space: Check<u64>,
     added_space: Check<BTreeMap<DiskId, u64>>,
     old_heads: Check<usize>,
-    /// `None` is the system disk.
+    /// Probes by disk. The key `None` is the system disk.
     disks: BTreeMap<Option<DiskId>, DiskProbe>,
     redundancy: Check<Vec<ServerProblem>>,
     smart: Check<Vec<ServerProblem>>,

@@ -14,14 +14,14 @@ struct Interface {
 
 #[derive(Deserialize)]
 struct Address {
-    /// For an address that its filter leaves out, `ip` writes an empty object.
+    /// `None` for an address that the filter excludes, for which `ip` writes an empty object.
     local: Option<IpAddr>,
-    /// Of IPv6: it is exchanged for another one every day.
+    /// A temporary IPv6 address, which is replaced every day.
     #[serde(default)]
     temporary: bool,
 }
 
-/// Those beside `own` at which others could reach it; none where `ip` cannot tell.
+/// The addresses other than `own` at which others could reach this server; empty if `ip` cannot list them.
 pub async fn others(own: IpAddr) -> Vec<String> {
     let mut ip = Command::new("ip");
     ip.args(["-json", "address", "show", "up", "scope", "global"]);

@@ -17,7 +17,7 @@ use serde::Deserialize;
 
 /// UDP port of the mesh.
 pub const MESH_PORT: u16 = 7600;
-/// TCP port of HTTPS.
+/// TCP port of the HTTPS API.
 pub const API_PORT: u16 = 8443;
 
 /// Command line of `scpd`.
@@ -124,23 +124,24 @@ struct File {
     alert_after_s: Option<u64>,
 }
 
-/// The settings in force.
+/// The effective settings.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Where these are from, beside the flags.
+    /// The file that the settings were read from, in addition to the flags.
     pub file: Option<PathBuf>,
     pub data_dir: PathBuf,
     pub mesh_address: SocketAddr,
     pub api_address: SocketAddr,
     pub socket: PathBuf,
-    /// Starts the process that reads tenants' files. Only `scpd` itself can be one.
+    /// Starts the process that reads tenants' files. Set only in the `scpd` binary, which is also that
+    /// program.
     pub reader: Option<scp_api::server::reader::Program>,
     /// The web console, which only `scpd` itself embeds.
     pub console: Option<scp_api::server::Bundle>,
-    /// As configured; what is not keeps the value that the city has for this node.
+    /// The configured names. Those that are not configured keep the value that the city has for this node.
     pub names: Names,
     pub accelerator: Accelerator,
-    /// `None`: the network driver is `kernel`.
+    /// Open vSwitch options, or `None` if the network driver is `kernel`.
     pub ovs: Option<OvsOptions>,
     pub libvirt_uri: String,
     pub reserved_memory_mib: Option<u64>,
@@ -149,7 +150,7 @@ pub struct Config {
     pub alert_after_s: u64,
 }
 
-/// What a server is called and where it stands, as far as anyone said so.
+/// A server's name and location, as far as they were specified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     pub name: Option<Name>,
@@ -158,7 +159,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// These, and for those that are absent the others.
+    /// Fills in the absent names from `other`.
     pub fn or(self, other: Self) -> Self {
         Self {
             name: self.name.or(other.name),
@@ -168,11 +169,12 @@ impl Names {
     }
 }
 
-/// What comes and goes within that time, such as the start of a new release, is nobody's business at night.
+/// Delay before alerting, in seconds, so that a brief warning, as during the start of a new release, wakes
+/// nobody.
 const ALERT_AFTER_S: u64 = 30;
 
 impl Config {
-    /// Puts flags, file and defaults together.
+    /// Merges the flags, the configuration file and the defaults.
     pub fn load(flags: Flags) -> Result<Self> {
         let file = match &flags.config {
             Some(path) => read_file(path)?,
@@ -239,23 +241,23 @@ fn read_file(path: &Path) -> Result<File> {
     toml::from_str(&text).with_context(|| format!("{} is not a valid configuration", path.display()))
 }
 
-/// The zone of a server that nobody gave one.
+/// The zone of a server for which none was specified.
 pub fn default_zone() -> Name {
     Name::new("default").expect("`default` is a name")
 }
 
-/// Never real destinations: TEST-NET-1 (RFC 5737) and its like of IPv6 (RFC 3849).
+/// Addresses that are never real destinations: TEST-NET-1 (RFC 5737) and its IPv6 counterpart (RFC 3849).
 const TOWARDS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// The address that the default route would use: of IPv4, or of IPv6 where there is no other.
+/// Returns the source address of the default route: IPv4, or IPv6 if there is no IPv4 route.
 fn default_address() -> Result<IpAddr> {
     let found = TOWARDS.into_iter().find_map(|to| address_towards(to).ok());
     found
         .context("this server has no default route to derive its address from; name it with --listen ADDRESS")
 }
 
-/// From where this server would speak to that address. Connecting a UDP socket sends nothing.
+/// The source address that this server would use to reach `to`. Connecting a UDP socket sends nothing.
 fn address_towards(to: IpAddr) -> std::io::Result<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
@@ -266,7 +268,7 @@ fn address_towards(to: IpAddr) -> std::io::Result<IpAddr> {
     }
 }
 
-/// The server's own host name, for a node that nobody named.
+/// The server's host name, used for a node that was given no name.
 pub fn host_name() -> Result<Name> {
     let uname = rustix::system::uname();
     let text = uname.nodename().to_string_lossy();

@@ -48,49 +48,49 @@ use crate::{
     shutdown::Shutdown,
 };
 
-/// Loops get so long to end by themselves.
+/// Time that loops get to stop by themselves.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
-/// What the world is to a core.
+/// The core's interfaces to the outside world.
 pub struct CorePorts {
     pub transport: Arc<dyn Transport>,
-    /// The one that the transport hands its requests to; opened when all parts are there.
+    /// The service that receives the transport's requests. It is opened once all components exist.
     pub service: Arc<NodeService>,
     pub set_address: SetAddress,
-    /// Told who the city's members are.
+    /// Receives the list of the city's members.
     pub members: watch::Sender<Option<Arc<Members>>>,
     pub disk: Arc<dyn Disk>,
     pub engines: Engines,
     pub clock: Arc<CityClock>,
-    /// Looks at the server; gossiped.
+    /// Measures the server for gossip.
     pub measure: Box<dyn Measure>,
-    /// Tells whether a server is there whose `scpd` does not answer.
+    /// Probes whether a server is alive when its `scpd` does not respond.
     pub ask_kernel: AskKernel,
     pub listens: Listens,
     pub whereabouts: Whereabouts,
     /// Where this server's mesh listens.
     pub address: SocketAddr,
-    /// What this program can read.
+    /// The formats that this binary can read.
     pub release: Release,
-    /// Shared with the issuer, which was made before.
+    /// The published state. It is shared with the issuer, which was created earlier.
     pub published: Published,
     pub issuer: Arc<Issuer>,
-    /// Keeps what is applied here.
+    /// Audit log that stores the entries applied on this node.
     pub audit: Option<Arc<Archive>>,
-    /// None: it holds no keys, as in simulations.
+    /// `None` if the node holds no keys, as in simulations.
     pub custody: Option<Arc<scp_keys::Custody>>,
 }
 
 /// A running core.
 pub struct Core {
     pub proposer: Proposer,
-    /// When this node last knew itself up to date.
+    /// When this node last confirmed that its state was current.
     pub fresh: watch::Receiver<Option<Instant>>,
-    /// What other nodes say of themselves.
+    /// Live data that other nodes report about themselves.
     pub live: LiveNodes,
-    /// Which of them answer this one.
+    /// Which other nodes respond to this one.
     pub contacts: Arc<Contacts>,
-    /// Servers that came with another's identity.
+    /// Servers that connected with another server's identity.
     pub second_servers: Arc<SecondServers>,
     /// Answers requests to this node.
     pub service: Arc<NodeService>,
@@ -101,7 +101,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// Starts agreement and all loops. When this returns, the node takes part; it may still be behind.
+    /// Starts Raft and all loops. When this returns, the node participates, but may still be catching up.
     pub async fn start(raft: scp_raft::Config, ports: CorePorts) -> Result<Self> {
         let raft = start_raft(raft, &ports).await?;
         if let Err(second) = alone(&ports).await {
@@ -208,9 +208,9 @@ impl Core {
         self.spawn(async move { issuer.keep_key(raft, ports.transport, stop).await });
     }
 
-    /// Runs a further loop of this node; it ends with [`Core::stopping`]. A loop that panics takes the
-    /// process down: half a node would keep what the other half no longer does, a dead one is replaced by
-    /// its peers and started again by its service manager. VMs go on running.
+    /// Runs an additional loop of this node, which ends with [`Core::stopping`]. A panic in a loop ends the
+    /// process, because a half-working node would keep work that it no longer does, whereas a dead one is
+    /// replaced by its peers and restarted by its service manager. VMs keep running.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
@@ -225,7 +225,7 @@ impl Core {
         self.spawn(self.contacts.services.clone().run(service, self.stopping()));
     }
 
-    /// Serves users' programs over the mesh from now on.
+    /// Starts serving clients of the binary API over the mesh.
     pub fn open_to_clients(&self, native: Native) {
         self.service.open_to_clients(native);
     }
@@ -235,12 +235,12 @@ impl Core {
         self.service.open_to_cities(cities);
     }
 
-    /// Cancelled when the node goes down.
+    /// Returns a token that is cancelled when the node shuts down.
     pub fn stopping(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// Hands leadership over, then stops every loop. VMs go on running.
+    /// Transfers leadership, then stops every loop. VMs keep running.
     pub async fn shutdown(&self) {
         self.proposer.raft.shutdown().await;
         self.stop.cancel();
@@ -259,24 +259,26 @@ async fn until_stopped(task: impl Future<Output = ()>, stop: CancellationToken) 
     }
 }
 
-/// A node whose agreement has panicked would refuse everything and still count as up: it ends too, and is started again.
+/// Ends the process if Raft panics, so that it is restarted. Otherwise the node would reject everything and
+/// still count as up.
 async fn end_with_agreement(raft: Raft, stop: CancellationToken) {
     let mut status = raft.status();
     let watched = async {
         if status.wait_for(|status| status.role == Role::Panicked).await.is_err() {
             return;
         }
-        // A runtime that shuts down cancels Raft's tasks, which looks like a panic. It cancels this task too, meanwhile.
+        // Wait before failing. A runtime shutdown cancels Raft's tasks, which looks like a panic; in that
+        // case this task is cancelled during the sleep.
         tokio::time::sleep(Duration::from_millis(100)).await;
         assert!(stop.is_cancelled(), "Raft panicked; the lines above say why");
     };
     until_stopped(watched, stop.clone()).await;
 }
 
-/// Whether this is the only server with its identity: asked before it does anything in its name.
+/// Checks that this is the only server with its identity, before it does anything under that identity.
 async fn alone(ports: &CorePorts) -> Result<(), SecondServer> {
     let state = ports.published.state();
-    // Nobody else has told the mesh yet.
+    // Nothing else has given the mesh these addresses yet.
     for node in state.nodes.values() {
         (ports.set_address)(node.id, Some(node.profile.mesh_address));
     }
@@ -284,7 +286,7 @@ async fn alone(ports: &CorePorts) -> Result<(), SecondServer> {
 }
 
 async fn start_raft(config: scp_raft::Config, ports: &CorePorts) -> Result<Raft> {
-    // Until it is known that no other server has its identity.
+    // Keep Raft paused until it is known that no other server has this node's identity.
     let config = scp_raft::Config { is_held: true, ..config };
     let machine = Machine::new(ports.published.clone(), ports.disk.place(), ports.release);
     let machine = machine.audited(ports.audit.clone());
@@ -294,7 +296,7 @@ async fn start_raft(config: scp_raft::Config, ports: &CorePorts) -> Result<Raft>
         disk: ports.disk.clone(),
     };
     match Raft::start(config, raft_ports).await {
-        // Nothing to add to what it says.
+        // This error needs no additional context.
         Err(StartError::TooNew(too_new)) => Err(too_new.into()),
         started => started.context("cannot start Raft"),
     }

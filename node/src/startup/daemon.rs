@@ -37,11 +37,11 @@ use crate::{
     server::Server,
 };
 
-/// A new member is caught up within this, or the join says what it waits for.
+/// Time allowed for a new member to catch up. After it, the join reports what it is waiting for.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_FAILED: &str = "this server still has its city, whose recovery was interrupted. To try again: systemctl restart scpd && scpctl recover";
 
-/// Why a change of this server's life did not happen.
+/// Why a lifecycle change of this server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LifeError {
     #[error("this server is a member of {city} already")]
@@ -72,10 +72,10 @@ pub struct NewCity {
     pub password_hash: String,
 }
 
-/// What joining gave.
+/// The result of joining a city.
 pub struct Joined {
     pub city: Name,
-    /// PEM of the certificate of the city's authority.
+    /// The certificate of the city's CA, in PEM.
     pub authority: String,
     pub warnings: Vec<String>,
 }
@@ -89,13 +89,14 @@ pub struct Daemon {
     directory: IdentityDirectory,
     server: Arc<Server>,
     member: ArcSwapOption<Member>,
-    /// Why this program cannot follow the city of its server any more.
+    /// Why this binary can no longer follow its server's city.
     too_new: watch::Sender<Option<TooNew>>,
-    /// Held while the server's life changes.
+    /// Held while the server's city membership changes.
     change: Mutex<()>,
-    /// `recover` has stopped the member and not started it again. The log here may be the last one of its city.
+    /// Set while `recover` has stopped the member and not restarted it. The local log may then be the city's
+    /// only remaining copy.
     is_recovering: AtomicBool,
-    /// `leave --erase` has removed the key that the drivers know this server by.
+    /// Set once `leave --erase` has removed the key by which the drivers identify this server.
     is_erased: AtomicBool,
 }
 
@@ -105,14 +106,14 @@ impl Daemon {
         Self::start_with(config, Arc::new(SystemClock)).await
     }
 
-    /// The same by another clock than the system's.
+    /// Starts the daemon with the given clock instead of the system's.
     pub async fn start_with(config: Config, clock: Arc<dyn Clock>) -> Result<Self> {
         let directory = IdentityDirectory::open(config.data_dir.join("identity"))?;
         let server = Server::open(&config, clock.clone()).await?;
         Self::start_on(server, config, clock, directory).await
     }
 
-    /// The same on a server that was opened before.
+    /// Starts the daemon on a server that is already open.
     pub async fn start_on(
         server: Server,
         config: Config,
@@ -134,7 +135,8 @@ impl Daemon {
         if let Some(identity) = daemon.directory.load()? {
             let member = daemon.start_member(identity, Vec::new()).await?;
             let dir = daemon.config.data_dir.clone();
-            // Beside the start: a founding needs nothing but this node, yet it must not hold up the socket.
+            // Complete an interrupted founding in the background. It needs only this node, but must not delay
+            // opening the socket.
             tokio::spawn(async move {
                 if let Err(error) = init_city::complete(&dir, &member.proposer).await {
                     tracing::error!(error = format!("{error:#}"), "the founding was not completed");
@@ -151,7 +153,8 @@ impl Daemon {
         self.member.load_full()
     }
 
-    /// Returns when the city has gone on to what this program cannot read. All that is left then is to end it.
+    /// Returns when the city has moved to a format level that this program cannot read. The process must then
+    /// exit.
     pub async fn outdated(&self) -> TooNew {
         let mut too_new = self.too_new.subscribe();
         let known = too_new.wait_for(Option::is_some).await.expect("its sender is here");
@@ -162,7 +165,7 @@ impl Daemon {
         &self.server.custody
     }
 
-    /// This server's id: known before it belongs to a city.
+    /// This server's ID, which is known before it belongs to a city.
     pub fn node(&self) -> Result<scp_model::NodeId> {
         Ok(self.directory.load_or_create_key()?.id())
     }
@@ -194,7 +197,7 @@ impl Daemon {
         self.member.store(Some(member.clone()));
         let (mut told, too_new) = (member.proposer.published.too_new(), self.too_new.clone());
         tokio::spawn(async move {
-            // An error: the member is gone, and another may come.
+            // An error means that the member has stopped, and another may be started.
             if let Ok(known) = told.wait_for(Option::is_some).await {
                 too_new.send_replace(known.clone());
             }
@@ -236,7 +239,7 @@ impl Daemon {
         found.map_err(|why| LifeError::Invalid { field: "disk", why })
     }
 
-    /// `scpctl init`.
+    /// Implements `scpctl init`.
     pub async fn init(&self, city: NewCity, names: Names) -> Result<Arc<Member>, LifeError> {
         let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
@@ -250,7 +253,8 @@ impl Daemon {
         Ok(member)
     }
 
-    /// `scpctl init --from-backup`: the city of a backup goes on here, with everything that is not on its old servers.
+    /// Implements `scpctl init --from-backup`: restores a backup's city on this server, with everything that
+    /// was not stored on its old servers.
     pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<Member>, LifeError> {
         let _alone = self.ready_for_a_city(&names).await?;
         let profile = self.server.profile(&self.config, names.or(self.config.names.clone()))?;
@@ -262,7 +266,7 @@ impl Daemon {
         let seeded =
             scp_raft::seed(&config, disk, state.index, Box::new(Frozen { state, audit: None })).await;
         seeded.map_err(anyhow::Error::from)?;
-        // From here on it is a member, also after a crash.
+        // From here on the server is a member, even after a crash.
         self.directory.store(&identity).map_err(anyhow::Error::from)?;
         let member = self.start_member(identity, Vec::new()).await?;
         recovery::leads(&member).await?;
@@ -271,7 +275,8 @@ impl Daemon {
         Ok(member)
     }
 
-    /// `scpctl join`: returns when the city's state is here. The same again gives the same answer.
+    /// Implements `scpctl join`. Returns when the city's state has arrived. Repeating the request gives the
+    /// same result.
     pub async fn join(
         &self,
         address: std::net::SocketAddr,
@@ -300,7 +305,8 @@ impl Daemon {
         Ok((member, Joined { city, authority, warnings: joined.warnings }))
     }
 
-    /// Of a server that is in its city by this very token: nobody waited for the answer.
+    /// Returns the earlier result if the server has already joined with this token, but the caller did not
+    /// wait for the response.
     async fn joined_before(&self, token: &scp_mesh::JoinToken) -> Option<(Arc<Member>, Joined)> {
         let member = self.member()?;
         if member.cluster.join_hint().ca_fingerprint != token.authority.0 {
@@ -323,8 +329,8 @@ impl Daemon {
         Some((member.clone(), joined))
     }
 
-    /// `scpctl leave`: the city forgets this server, then this server the city, but for its log: see
-    /// [`log_owner`].
+    /// Implements `scpctl leave`. The city removes this server, and the server then forgets the city except
+    /// for its log: see [`log_owner`].
     pub async fn leave(&self) -> Result<(), LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
@@ -354,8 +360,8 @@ impl Daemon {
             .map_err(anyhow::Error::from)??)
     }
 
-    /// `scpctl recover`: whoever else voted is lost for good, and the city goes on with what this server has. Says where the log
-    /// from before is kept.
+    /// Implements `scpctl recover`: all other voters are lost for good, and the city continues with this
+    /// server's data. Returns where the previous log is preserved.
     pub async fn recover(&self) -> Result<PathBuf, LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
@@ -365,11 +371,11 @@ impl Daemon {
         self.is_recovering.store(true, Ordering::Relaxed);
         self.member.store(None);
         member.shutdown().await;
-        // It holds the log.
+        // Drop the member first, because it holds the log open.
         drop(member);
         let released = log_owner::released(&self.raft_dir()).await;
         let kept = released.and_then(|()| recovery::keep_copy(&self.raft_dir()));
-        // Without a copy it goes on as before.
+        // If the log could not be copied, the node continues as before.
         let member =
             self.start_with_peers(identity, Vec::new(), kept.is_ok()).await.context(RECOVERY_FAILED)?;
         self.is_recovering.store(false, Ordering::Relaxed);
@@ -379,7 +385,7 @@ impl Daemon {
         Ok(kept)
     }
 
-    /// Ends the daemon in order; VMs go on running.
+    /// Shuts the daemon down gracefully. VMs keep running.
     pub async fn shutdown(&self) {
         let _guard = self.change.lock().await;
         if let Some(member) = self.member.swap(None) {
@@ -392,7 +398,7 @@ impl Daemon {
     }
 }
 
-/// Notes whose log is here, as soon as that says so.
+/// Records which node owns the local log, as soon as the log shows it.
 async fn noted(data_dir: &Path, member: &Member) -> Result<()> {
     let mut applied = member.proposer.published.applied();
     loop {
@@ -405,7 +411,7 @@ async fn noted(data_dir: &Path, member: &Member) -> Result<()> {
     }
 }
 
-/// Until the state that admitted this node is here, and agreement knows it.
+/// Waits until this node has the state that admitted it, and Raft knows the node.
 async fn caught_up(member: &Member, admitted_at: u64) -> Result<()> {
     let wait = async {
         let mut applied = member.proposer.published.applied();

@@ -57,16 +57,16 @@ use crate::{
     volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
 };
 
-/// What a member is started from.
+/// The inputs for starting a member.
 pub struct Start {
     pub config: Arc<Config>,
     pub server: Arc<Server>,
     pub clock: Arc<dyn Clock>,
     pub directory: IdentityDirectory,
     pub identity: Identity,
-    /// Peers that are known before the state is: those that the join was answered with.
+    /// Peers from the join response, which are known before the state is.
     pub peers: Vec<(NodeId, SocketAddr)>,
-    /// It goes on as the city's only voter.
+    /// Whether to force this member to become the city's only voter, for a recovery.
     pub goes_on_alone: bool,
 }
 
@@ -75,7 +75,7 @@ pub struct Member {
     pub proposer: Proposer,
     pub cluster: Arc<dyn Cluster>,
     pub issuer: Arc<Issuer>,
-    /// `/v1` for this server's root.
+    /// The `/v1` routes for this server's root user.
     pub local: Router,
     /// Finds members at new addresses.
     pub finder: Arc<Finder>,
@@ -86,7 +86,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts all parts. When this returns, the node takes part; it may still be behind.
+    /// Starts all components. When this returns, the node participates, but may still be catching up.
     pub async fn start(start: Start) -> Result<Self> {
         let address = start.config.api_address;
         let listener =
@@ -164,20 +164,21 @@ impl Member {
         self.core.power.before_exit().await;
     }
 
-    /// Hands leadership over, then stops every part. VMs go on running.
+    /// Transfers leadership, then stops every component. VMs keep running.
     pub async fn shutdown(&self) {
         self.core.shutdown().await;
         self.server.chunks.connect(None);
         scp_host::outbound::follow(None);
         self.mesh.shutdown().await;
         if let Some(archive) = self.audit.clone() {
-            // The next membership goes on behind what is in its files.
+            // Sync the audit files, because the next membership appends to them.
             let _ = tokio::task::spawn_blocking(move || archive.synced()).await;
         }
     }
 }
 
-/// A server whose audit log cannot be opened works without one, and says so when somebody asks for it.
+/// Opens the audit log. If that fails, the server runs without one, and reports the failure when the log is
+/// requested.
 fn open_audit(data_dir: &Path) -> Option<Arc<Archive>> {
     let dir = data_dir.join("audit");
     let opened = Archive::open(dir.clone());
@@ -257,7 +258,7 @@ async fn start_core(
     }
 }
 
-/// As the city most likely calls this server.
+/// The name that the city most likely uses for this server.
 fn name(config: &Config) -> String {
     let name = config.names.name.clone().map_or_else(host_name, Ok);
     name.map_or_else(|_| "NAME".to_owned(), |name| name.to_string())
@@ -334,14 +335,14 @@ fn start_backups(
     backups
 }
 
-/// Operations and restores of single files share the sandboxes.
+/// Starts the job sandboxes, which operations and restores of single files share.
 async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc<dyn scp_cluster::Jobs>> {
     let jobs = crate::jobs::open(&start.config, start.server.engines.apps.as_ref()).await;
     core.service.open_to_files(crate::backups::files::FileReader::new(backups.clone(), jobs.clone()));
     jobs.map(|it| it as _)
 }
 
-/// Starts the backups in partner cities, and returns the route for theirs.
+/// Starts the backups to partner cities, and returns the route for their backups to this city.
 fn start_vaults(core: &Core, backups: &Backups) -> Router {
     let vaults = &backups.vaults;
     core.service.open_to_vaults(vaults.clone());

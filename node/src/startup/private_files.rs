@@ -11,7 +11,8 @@ use std::{
 
 use crate::config::Config;
 
-/// What users other than root read. Its driver limits it to them, or it holds only copies of the system's public files.
+/// Paths that stay readable for users other than root. Each is either restricted to those users by its
+/// driver, or holds only copies of the system's public files.
 const READ_BY_OTHERS: [&str; 7] = [
     "sandboxes/root",
     "apps/instances",
@@ -23,13 +24,14 @@ const READ_BY_OTHERS: [&str; 7] = [
 ];
 
 pub fn close(config: &Config) {
-    // Drivers create it as a parent, which would be listable. They report a failure themselves.
+    // Create this directory now. A driver would create it implicitly as a parent, and leave it listable.
+    // Drivers report a failure themselves.
     let _ = fs::create_dir(config.data_dir.join("compute"));
-    // A mount may hang, and its content is a tenant's.
+    // Skip mount points: a mount may hang, and its contents belong to a tenant.
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let mounts: BTreeSet<PathBuf> =
         table.lines().filter_map(|line| Some(line.split(' ').nth(4)?.into())).collect();
-    // The socket may be in a directory that others use too.
+    // Restrict the socket's directory only if it is ours, because other programs may share it.
     let run = config.socket.parent().filter(|dir| dir.ends_with("scp"));
     for dir in [Some(&*config.data_dir), run].into_iter().flatten().filter_map(|dir| dir.canonicalize().ok())
     {
@@ -42,7 +44,7 @@ fn close_tree(path: &Path, mounts: &BTreeSet<PathBuf>) {
     if !(seen.is_dir() || seen.is_file()) || seen.uid() != rustix::process::geteuid().as_raw() {
         return;
     }
-    // Another group than root's is QEMU's.
+    // Leave the group's permissions if the group is not root's: it is then QEMU's, which needs them.
     let open = seen.mode() & if seen.gid() == 0 { 0o066 } else { 0o006 };
     if open != 0
         && let Err(error) = fs::set_permissions(path, Permissions::from_mode(seen.mode() & 0o7777 & !open))

@@ -17,17 +17,17 @@ use scp_state::{State, level};
 
 use crate::server::SOFTWARE;
 
-/// `scpd` ends with this code when to start it again would change nothing: the city has gone on to what it cannot read, or
-/// another server has its identity. `scpd.service` names the same code.
+/// Exit code of `scpd` when a restart would not help: the city has moved to a format level that it cannot
+/// read, or another server has its identity. `scpd.service` uses the same code.
 pub const EXIT_NO_RESTART: u8 = 3;
 
-/// A release, as far as others have to know it. Every build is [`Release::default`]; tests and simulations play cities in
-/// which another one runs, too.
+/// The properties of a release that matter to other nodes. Every build is [`Release::default`]. Tests and
+/// simulations also model cities with mixed releases.
 #[derive(Debug, Clone, Copy)]
 pub struct Release {
-    /// The highest level that it can read.
+    /// The highest format level that the release can read.
     pub known: Level,
-    /// From which level on there is a command.
+    /// Returns the lowest format level that supports a command.
     pub level_of: fn(&Command) -> Level,
 }
 
@@ -38,7 +38,7 @@ impl Default for Release {
 }
 
 impl Release {
-    /// Whether a command may become an entry of the log; if not, who could not read it.
+    /// Checks that a command may be written to the log. The error names the nodes that could not read it.
     pub fn admits(&self, command: &Command, state: &State, now: Timestamp) -> Result<(), ClusterError> {
         if state.level == Level::KNOWN {
             return Ok(());
@@ -51,7 +51,8 @@ impl Release {
         Err(ClusterError::LevelTooLow { needed, level: state.level, behind })
     }
 
-    /// What to tell the administrator of a server whose city is at a level that is not known here.
+    /// The message for the administrator of a server whose city is at a level that this release does not
+    /// know.
     pub fn too_old(&self, state: &State, city: Level) -> TooNew {
         let whose = state.nodes.values().find(|node| level::knows(node, city));
         let install = match whose {
@@ -69,7 +70,7 @@ impl Release {
     }
 }
 
-/// A node and what it runs.
+/// Formats a node's name with the release that it runs.
 fn named(node: &Node) -> String {
     format!("{} (release {}, {})", node.profile.name, node.profile.software, Level(node.profile.protocol))
 }

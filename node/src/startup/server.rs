@@ -33,18 +33,18 @@ use crate::{
 /// Release of this binary.
 pub const SOFTWARE: &str = env!("CARGO_PKG_VERSION");
 
-/// Disk kept for logs, snapshots and the images of others, in MiB.
+/// Disk space reserved for logs, snapshots and other nodes' images, in MiB.
 const RESERVED_DISK_MIB: u64 = 4 << 10;
 
-/// The server's engines.
+/// This server's drivers, and the resources that they share.
 pub struct Server {
     pub engines: Engines,
-    /// The tenants' networks; none where no VMs run.
+    /// The tenants' networks, or `None` on a server that runs no VMs.
     pub networks: Option<Arc<TenantNetworks>>,
-    /// The image store itself, for its upkeep.
+    /// The image store itself, for maintenance.
     pub images: Arc<Images>,
     pub chunks: Arc<MeshChunks>,
-    /// How it runs VMs; a hypervisor that was not there may come.
+    /// How the server runs VMs. A missing hypervisor may appear later.
     pub compute: watch::Receiver<Compute>,
     pub capacity: Resources,
     pub release: Release,
@@ -118,7 +118,7 @@ impl Server {
         Ok(Self { networks, engines, images, chunks, compute, capacity, release, custody })
     }
 
-    /// What the city is told of this server.
+    /// The profile that this server reports to the city.
     pub fn profile(&self, config: &Config, names: Names) -> Result<NodeProfile> {
         let unknown: Country = COUNTRY_UNKNOWN.parse().expect("two upper-case letters");
         let name = match names.name {
@@ -140,7 +140,8 @@ impl Server {
     }
 }
 
-/// Never more than a quarter of the server: a small one is to run something, too.
+/// The reserved resources, never more than a quarter of the server, so that a small one can run something
+/// too.
 fn reserved(config: &Config, capacity: Resources) -> Resources {
     let default_mib = scp_model::node::default_reserved_memory_mib(capacity.memory_mib);
     Resources {
@@ -150,7 +151,7 @@ fn reserved(config: &Config, capacity: Resources) -> Resources {
     }
 }
 
-/// Copies of volumes, and heads of those whose VMs run here.
+/// Opens the driver for volume replicas, and for the heads of volumes whose VMs run here.
 fn volumes(config: &Config, images: &Images, keys: Keyring) -> Result<Option<Arc<Volumes>>> {
     if config.accelerator == Accelerator::None {
         return Ok(None);
@@ -162,14 +163,14 @@ fn volumes(config: &Config, images: &Images, keys: Keyring) -> Result<Option<Arc
         bases: images.bases(),
         identity,
         me,
-        // TCP beside the mesh's UDP: one number for a firewall.
+        // Use TCP on the same port number as the mesh's UDP, so that a firewall needs only one number.
         gate: config.mesh_address,
         keys,
         program: std::env::current_exe().context("cannot determine the path of this program")?,
     })))
 }
 
-/// Members of databases, and the way to them.
+/// Opens the driver for database members and their proxy.
 fn databases(config: &Config, keys: Keyring) -> Result<Option<Arc<Databases>>> {
     if config.accelerator == Accelerator::None {
         return Ok(None);
@@ -187,7 +188,7 @@ fn databases(config: &Config, keys: Keyring) -> Result<Option<Arc<Databases>>> {
     })))
 }
 
-/// Instances of applications, the router, and shares.
+/// Opens the drivers for application instances, the router and shares.
 fn apps(
     config: &Config,
     images: &Arc<Images>,
@@ -211,7 +212,7 @@ fn unconnected() -> Arc<dyn Connections> {
 
 type OpenedNetworks = (Option<Arc<TenantNetworks>>, Arc<dyn Connections>, Option<String>);
 
-/// The networks, or why there can be none.
+/// Opens the network driver, or returns why it is unavailable.
 async fn open_networks(config: &Config) -> OpenedNetworks {
     let run_dir = config.socket.parent().unwrap_or(&config.data_dir).join("network");
     let own_address = config.mesh_address.ip();

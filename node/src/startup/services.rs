@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 /// One job of a node, done in rounds.
 pub trait Service: Send + 'static {
-    /// Its name in logs, metrics and `scpctl status`.
+    /// The service's name in logs, metrics and `scpctl status`.
     const NAME: &str;
     /// The longest pause after a failed round.
     const RETRY: Duration = Duration::from_secs(10);
@@ -37,7 +37,8 @@ pub trait Service: Send + 'static {
         async {}
     }
 
-    /// Makes this node what the state says. Every round starts from what it finds, so any round may be cut short.
+    /// Reconciles this node with the state. Every round starts from what it finds, so any round may be cut
+    /// short.
     fn reconcile(&mut self) -> impl Future<Output = Result<()>> + Send;
 
     /// Returns when the next round is due.

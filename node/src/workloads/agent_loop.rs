@@ -29,10 +29,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{freshness, proposer::Proposer, shutdown::Stage};
 
-/// Everything is looked at again so often even if nothing was told: lost events cost no more than this.
+/// Interval at which all workloads are observed again even without events, so that a lost event causes at
+/// most this delay.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What came out of something that ran beside the loop.
+/// The result of a task that ran concurrently with the loop.
 enum Done {
     Op(Op, Result<Vec<Fact>, DriverError>),
     Observed(Result<Vec<Fact>, DriverError>),
@@ -46,11 +47,11 @@ type GuestWaits = BTreeMap<OpSubject, oneshot::Sender<()>>;
 pub struct AgentLoop {
     pub proposer: Proposer,
     pub driver: Arc<dyn Driver>,
-    /// When this node last knew itself up to date.
+    /// When this node last confirmed that its state was current.
     pub fresh: watch::Receiver<Option<Instant>>,
-    /// Told what keeps failing here.
+    /// Receives the list of what keeps failing on this node.
     pub failing: watch::Sender<Vec<Failing>>,
-    /// Of the server's shutdown.
+    /// The stage of the server's shutdown.
     pub stage: watch::Receiver<Stage>,
 }
 
@@ -74,11 +75,12 @@ impl AgentLoop {
                 Ok(()) = applied.changed() => if self.proposer.published.state().has_machines_of(&planned) {
                     continue;
                 },
-                // Only a change between knowing and not knowing matters.
+                // Plan again only if this changes whether the node knows that it is up to date.
                 Ok(()) = fresh.changed() => if self.standing() == standing {
                     continue;
                 },
-                // The shutdown stops the guests itself, within its own deadline.
+                // Cancel the waits for guests, because the shutdown stops them itself, within its own
+                // deadline.
                 Ok(()) = stage.changed() => waits.clear(),
                 Some(fact) = next_event(&mut events) => agent.noticed(fact),
                 () = tokio::time::sleep_until(observe_at), if !observing => {
@@ -107,7 +109,8 @@ impl AgentLoop {
             waits.retain(|subject, wait| !wait.is_closed() && !plan.cancelled.contains(subject));
             plan.ops.into_iter().for_each(|op| self.carry_out(&mut running, &mut waits, op));
             if reporting {
-                // One batch at a time, so that they arrive in order. Its end is followed by another plan.
+                // Send one batch of reports at a time, so that they arrive in order. Planning runs again when
+                // the batch is done.
                 agent.not_sent(&plan.reports);
             } else if !plan.reports.is_empty() {
                 reporting = true;
@@ -215,7 +218,7 @@ fn failure(error: &DriverError) -> Failure {
     Failure { class, message: error.to_string() }
 }
 
-/// An op in one line: its seed and keys are nobody's business in a log.
+/// Summarises an op in one line, without its seed and keys, which must not reach a log.
 fn summary(op: &Op) -> String {
     match op {
         Op::EnsureImage(order) => format!("ensure image {}", order.image),

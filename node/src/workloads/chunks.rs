@@ -19,16 +19,17 @@ use scp_volume::Volumes;
 
 use crate::wire::{self, WantChunk};
 
-/// 4 MiB take 34 ms at 1 Gbit/s; a busy disk and fifteen others before it are allowed for.
+/// Timeout for fetching a chunk. 4 MiB take 34 ms at 1 Gbit/s; the rest allows for a busy disk and fifteen
+/// requests queued ahead.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Fetches from peers. Drivers are opened before the server belongs to a city and stay open when it
-/// leaves; there are peers only in between.
+/// Fetches chunks from peers. Drivers are opened before the server joins a city and stay open after it
+/// leaves, so peers are not always available.
 #[derive(Default)]
 pub struct MeshChunks(RwLock<Option<Arc<dyn Transport>>>);
 
 impl MeshChunks {
-    /// The mesh to fetch over from now on.
+    /// Sets the transport to fetch over.
     pub fn connect(&self, transport: Option<Arc<dyn Transport>>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = transport;
     }
@@ -52,26 +53,26 @@ impl ChunkSource for MeshChunks {
     }
 }
 
-/// The image store, as far as the node's doors need it.
+/// The operations of the image store that the node's listeners need.
 #[async_trait]
 pub trait ImageStore: Send + Sync + 'static {
-    /// Takes an image's bytes in: checked, chunked, on disk.
+    /// Imports an image: validates the bytes, splits them into chunks and stores them.
     async fn take(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, TakeError>;
-    /// The same with a disk's bytes, whatever they look like.
+    /// Imports a disk's bytes as an image, whatever format they appear to have.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, TakeError>;
-    /// Removes data that was taken in, and that can no longer be committed.
+    /// Removes imported data that can no longer be committed.
     async fn discard(&self, _image: ImageId) -> Result<(), DriverError> {
         Ok(())
     }
-    /// What starts a machine from an image that is here, or why nothing does, where that can be told.
+    /// The firmware that boots a local image, or why none does, if that can be determined.
     async fn firmware(&self, _image: ImageId) -> Option<Result<Firmware, String>> {
         None
     }
-    /// How far the conversion of an upload is; none unless it is being converted.
+    /// Progress of an upload's conversion in percent, or `None` unless it is being converted.
     fn conversion_percent(&self, _image: ImageId) -> Option<u8> {
         None
     }
-    /// Content that is here.
+    /// Reads a chunk that is stored on this node.
     async fn read_chunk(&self, digest: Digest, bytes_max: u64) -> Result<Option<Bytes>, DriverError>;
 }
 
@@ -102,27 +103,27 @@ impl ImageStore for Images {
     }
 }
 
-/// A node's engines, behind their ports.
+/// A node's drivers, behind their traits.
 #[derive(Clone)]
 pub struct Engines {
-    /// Carries out ops on VMs and images alike.
+    /// Executes ops on both VMs and images.
     pub driver: Arc<dyn Driver>,
     pub hypervisor: Arc<dyn Hypervisor>,
     pub images: Arc<dyn ImageStore>,
     /// The guests' network cards.
     pub connections: Arc<dyn Connections>,
-    /// None: this server has no volumes.
+    /// `None` if this server has no volumes.
     pub volumes: Option<Arc<Volumes>>,
     pub databases: Option<Arc<Databases>>,
     pub apps: Option<Arc<crate::apps::Applications>>,
-    /// None: nothing is sampled, as in simulations.
+    /// `None` if nothing is sampled, as in simulations.
     pub history: Option<Arc<crate::history::History>>,
 }
 
 /// Serves a peer's request for a chunk.
 pub async fn serve(images: &dyn ImageStore, request: &[u8]) -> Result<Bytes, Refusal> {
     let want: WantChunk = wire::unpack(Lane::Bulk, request)?;
-    // The manifest of the largest image is twice a chunk.
+    // The manifest of the largest image is twice the size of a chunk.
     let bytes_max = want.bytes_max.min(2 * CHUNK_BYTES);
     match images.read_chunk(want.digest, bytes_max).await {
         Ok(Some(bytes)) => Ok(bytes),

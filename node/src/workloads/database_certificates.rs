@@ -16,7 +16,7 @@ use crate::{
     wire::CertifyDatabase,
 };
 
-/// Less than it takes to make a database.
+/// Interval between checks. It is shorter than the creation of a database.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The names and addresses of a database.
@@ -62,7 +62,8 @@ impl services::Service for DatabaseCertificates {
             }
             match self.renew(id).await {
                 Ok(certificate) => {
-                    // The voter that signed may not have known a new address yet. The next round then renews it again.
+                    // Remember only the addresses that the certificate has. The signing voter may not have
+                    // known a new one yet, and the next round then renews again.
                     wanted.addresses.retain(|address| certificate.has_addresses(&[*address]));
                     self.issued.insert(id, (wanted, certificate));
                 }

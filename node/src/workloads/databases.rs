@@ -15,16 +15,19 @@ use tokio::{
 
 use crate::{machine::Published, services::Service};
 
-/// A proxy that ended is there again so soon. As a rule the confirmation of each second comes first.
+/// Maximum interval between checks, within which an exited proxy is restarted. Normally the once-per-second
+/// confirmation triggers a check first.
 const LOOK_EVERY: Duration = Duration::from_millis(1_200);
 
-/// What of this server is reached through the gate beside volumes, whose places are given.
+/// This server's services other than volumes that are reached through the gateway. `volumes` gives the
+/// volumes' paths.
 pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn gate::Others> {
     let (run, vault) = (volumes.run.with_file_name("databases"), scp_database::paths::vault(&volumes.data));
     Box::new(Members { run, data: volumes.data.with_file_name("databases"), vault })
 }
 
-/// Renews the leases of primaries. It is apart from [`DatabaseProxy`], so that a hung proxy costs no lease.
+/// Renews the leases of primaries. It is separate from [`DatabaseProxy`], so that a hung proxy cannot cause a
+/// lease to expire.
 pub struct DatabaseLeases {
     databases: Arc<Databases>,
     published: Published,
@@ -63,7 +66,7 @@ impl Service for DatabaseLeases {
     const NAME: &str = "database-leases";
 
     async fn reconcile(&mut self) -> Result<()> {
-        // In this order: the state is at least as new as the confirmation.
+        // Read the confirmation first, so that the state is at least as new.
         let confirmed_at = *self.fresh.borrow();
         let state = self.published.state();
         let is_used = !(state.storage.databases.is_empty() && self.sent_for.storage.databases.is_empty());
@@ -76,7 +79,7 @@ impl Service for DatabaseLeases {
                 self.databases.renew_leases(&endpoints, at);
             }
             if is_due || *self.latest.borrow() != endpoints {
-                // Also of dormant databases, which have no endpoint.
+                // Also keep the backups of databases in the trash, which have no endpoint.
                 self.databases.retain_backups(state.storage.databases.keys());
                 self.latest.send_replace(endpoints);
                 self.due_at = Instant::now() + LOOK_EVERY;

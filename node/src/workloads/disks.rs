@@ -17,7 +17,7 @@ pub async fn devices(volumes: Option<&Arc<Volumes>>) -> Result<Vec<Device>, Stri
     volumes.ok_or(NO_VOLUMES)?.devices().await
 }
 
-/// Formats an unused disk of this server. It is finished also when nobody waits for it any more.
+/// Formats an unused disk of this server. The work finishes even if the caller stops waiting.
 pub async fn add(
     volumes: Option<Arc<Volumes>>,
     proposer: &Proposer,
@@ -30,7 +30,7 @@ pub async fn add(
     adding.await.map_err(|error| error.to_string())?
 }
 
-/// The same for a LUN or a logical volume.
+/// Attaches a LUN or a logical volume as a disk of this server.
 pub async fn attach(
     volumes: Option<Arc<Volumes>>,
     proposer: &Proposer,

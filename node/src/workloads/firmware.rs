@@ -31,18 +31,19 @@ use tokio::{
 use crate::{proposer::Proposer, services::Service};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A guest that writes variables in a loop adds no more to the log, for each store.
+/// Maximum rate at which each firmware store adds to the log, even if a guest writes variables in a loop.
 const BYTES_PER_S: f64 = 32.0 * 1024.0;
-/// File times are coarse: two writes can have the same one. A file is read again until it is so old.
+/// A file is reread until it is this old, because file times are coarse and two writes can have the same one.
 const SETTLED_AFTER: Duration = Duration::from_millis(100);
 /// How long the removal of a VM waits for its last report: enough for an election.
 const LAST_REPORT_WITHIN: Duration = Duration::from_secs(5);
-/// Removals that wait; further ones wait for room.
+/// Maximum number of queued removals. Further ones wait for a free slot.
 const REMOVALS_MAX: usize = 64;
 
 type Removal = oneshot::Sender<()>;
 
-/// Delays the removal of a VM, which deletes its stores, until they are reported.
+/// Wraps a driver to delay a VM's removal, which deletes its firmware stores (UEFI variables and TPM), until
+/// they have been reported to the city.
 struct ReportsFirst {
     driver: Arc<dyn Driver>,
     removals: mpsc::Sender<Removal>,
@@ -71,20 +72,21 @@ impl Driver for ReportsFirst {
     }
 }
 
-/// Requests for a round before a VM is removed.
+/// Requests to report a VM's firmware stores once more before it is removed.
 pub struct Removals(mpsc::Receiver<Removal>);
 
-/// The driver for the agent, and what [`FirmwareReports`] needs to hear from it.
+/// The driver for the agent, and the notifications that [`FirmwareReports`] needs from it.
 pub fn before_removals(driver: Arc<dyn Driver>) -> (Arc<dyn Driver>, Removals) {
     let (removals, requests) = mpsc::channel(REMOVALS_MAX);
     (Arc::new(ReportsFirst { driver, removals }), Removals(requests))
 }
 
-/// One store of one placement, with its serial.
+/// Identifies one firmware store of one VM placement, with the store's serial number.
 type Key = (VmId, Epoch, StoreKind, u64);
 
 struct Reported {
-    /// The time of the file that the city has. None: the file was too new to be known by its time.
+    /// Modification time of the version that the city has, or `None` if the file was too new to be identified
+    /// by its time.
     modified: Option<SystemTime>,
     next_at: Instant,
 }
@@ -94,7 +96,7 @@ pub struct FirmwareReports {
     /// The directory with the files of all instances.
     vms: PathBuf,
     removals: Removals,
-    /// Dropped at the end of the next round.
+    /// Removals that wait for the next round of reports. Dropping them at its end lets them proceed.
     waiting: Vec<Removal>,
     reported: BTreeMap<Key, Reported>,
 }

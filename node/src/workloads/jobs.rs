@@ -27,27 +27,29 @@ use tokio::net::{UnixListener, UnixStream};
 
 use crate::{apps::Applications, config::Config};
 
-/// The user ids of jobs follow those of disk conversions.
+/// First user id for jobs. The range follows the one for disk conversions.
 const FIRST_ID: u32 = 0x7400_0000;
-/// Far more than a node runs at one time.
+/// Number of user ID ranges, which is far more than the jobs that a node runs at one time.
 const ID_RANGES: u32 = 1024;
-/// A dump's statement can have a GiB, and both the job and the client program hold it.
+/// Memory limit of a job. A statement in a dump can be 1 GiB, and both the job and the client program hold
+/// it.
 const MEMORY_MIB: u64 = 4096;
 const PROGRAM: &str = "/run/scpd";
-/// Programs, each with its Debian package.
+/// Required programs, each with its Debian package.
 const NEEDED: [(&str, &str); 3] =
     [("runc", "runc"), ("psql", "postgresql-client"), ("mariadb-dump", "mariadb-client")];
 
 #[derive(Debug)]
 pub(crate) struct JobSandboxes {
     sandboxes: Sandboxes,
-    /// The file of `scpd`.
+    /// Path of the `scpd` binary.
     program: PathBuf,
     started: AtomicU32,
     apps: Weak<Applications>,
 }
 
-/// Removes the jobs of an earlier process. None: this process is not `scpd`, or not root's.
+/// Removes the jobs of an earlier process. Returns `None` if this process is not `scpd` or does not run as
+/// root.
 pub(crate) async fn open(config: &Config, apps: Option<&Arc<Applications>>) -> Option<Arc<JobSandboxes>> {
     config.reader.filter(|_| rustix::process::geteuid().is_root())?;
     let sandboxes = Sandboxes { run: std::path::absolute(config.socket.with_file_name("jobs")).ok()? };
@@ -70,7 +72,7 @@ async fn remove(sandboxes: Sandboxes, name: String) {
     }
 }
 
-/// Removes its sandbox when it is dropped.
+/// A running job. Dropping it removes its sandbox.
 struct Running {
     sandboxes: Sandboxes,
     name: String,
@@ -85,7 +87,8 @@ impl Drop for Running {
 }
 
 impl JobSandboxes {
-    /// `scpd`, and the city's roots of PostgreSQL, whose clients can be newer than the server's own.
+    /// Returns the bind mounts of a job: `scpd`, and the city's PostgreSQL roots, whose clients can be newer
+    /// than the server's own.
     fn binds(&self) -> Vec<Bind> {
         let links = fs::read_dir(self.sandboxes.run.with_file_name("roots")).into_iter().flatten().flatten();
         let roots = links.filter_map(|link| {
@@ -135,7 +138,8 @@ impl JobSandboxes {
         let (lease, mut writable) = (share.map(Arc::new), Vec::new());
         if let Some(lease) = &lease {
             let apps = self.apps.upgrade().ok_or_else(|| io::Error::other("this server mounts no shares"))?;
-            // Only root reaches the mount point. runc opens it before it enters the user namespace.
+            // Only root can reach the mount point. That suffices, because runc opens it before entering the
+            // user namespace.
             writable.push(Bind { from: apps.mount_share(lease).await?, to: MOUNT.into() });
         }
         self.sandboxes.ensure_with(&sandbox, &self.binds(), &writable).await?;

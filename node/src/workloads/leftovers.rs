@@ -22,7 +22,7 @@ use scp_state::State;
 use crate::{proposer::Proposer, services::Service};
 
 const INTERVAL: Duration = Duration::from_secs(10);
-/// A server that has just joined may still be fetching older audit entries.
+/// How long a server that has just joined may still be fetching older audit entries.
 const AUDIT_FETCHED_MS: u64 = 24 * 3600 * 1000;
 
 pub struct Leftovers {
@@ -31,7 +31,7 @@ pub struct Leftovers {
     pub databases: Option<Arc<Databases>>,
 }
 
-/// What has to be gone before a copy is confirmed.
+/// The data that must be gone from this server before a leftover copy is confirmed as removed.
 enum Check {
     Backups { database: ResourceId, has_expired: bool },
     AuditEntries { last_index: u64 },
@@ -53,7 +53,8 @@ impl Service for Leftovers {
             let age_ms = self.proposer.clock.now().since_ms(copy.since);
             let check = match copy.content {
                 CopyContent::Holding(Holding::Backup(database)) => {
-                    // A member that still runs may write another file, and a test restore is a whole copy.
+                    // Do not confirm an erasure while a member still runs, which may write another file, or a
+                    // test restore, which is a full copy.
                     let is_in_use = has_test_restore || state.holdout(Unit::Member(database)).is_some();
                     let is_needed = state.needs_fetched(database, self.proposer.clock.now());
                     if is_needed == Some(true) || is_in_use && is_erased(&state, database) {
@@ -98,7 +99,8 @@ impl Service for Leftovers {
 }
 
 impl Leftovers {
-    /// A full disk must not prevent the erasures that relieve it.
+    /// Lets database backups use added disks. A failure is only logged, so that a full disk does not prevent
+    /// the erasures that would free space.
     async fn allow_added_disks(&self) {
         let vault = scp_database::paths::vault(&self.data_dir.join("databases"));
         if let Ok(Err(error)) =
@@ -108,7 +110,8 @@ impl Leftovers {
         }
     }
 
-    /// Nothing records whose data a test restore has, so it goes with any erased database. False: one is running.
+    /// Removes the test restore whenever any database is erased, because nothing records whose data it holds.
+    /// Returns false if a test restore is running.
     async fn remove_test_restore(&self, state: &State) -> Result<bool> {
         let is_awaited = state.outside_copies().any(|(_, copy)| {
             matches!(copy.content, CopyContent::Holding(Holding::Backup(database)) if is_erased(state, database))
@@ -132,12 +135,13 @@ fn is_erased(state: &State, database: ResourceId) -> bool {
                 && copy.project.as_ref().is_some_and(|(project, _)| erasures.contains_key(project))
         })
     };
-    // Clients choose ids, so a later database may have the same.
+    // Check that the database is really gone: clients choose ids, so a later database may have the same id.
     !state.storage.databases.contains_key(&database)
         && (erasures.values().any(|erasure| erasure.databases.contains(&database)) || was_purged())
 }
 
-/// It goes by the files, so it also finds backups that were never reported to the city.
+/// Removes the backups of erased databases. It scans the files, so it also finds backups that were never
+/// reported to the city.
 fn remove_erased(state: &State, data_dir: &Path) -> io::Result<()> {
     let stored = names(&scp_database::paths::vault(&data_dir.join("databases")))?;
     let erased = stored.iter().filter_map(|name| name.parse().ok()).filter(|id| is_erased(state, *id));

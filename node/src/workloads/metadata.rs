@@ -30,15 +30,17 @@ use tokio_util::sync::CancellationToken;
 use crate::proposer::Proposer;
 
 const VERSIONS_OPENSTACK: [&str; 3] = ["2013-10-17", "2018-08-27", "latest"];
-/// As in OpenStack. A password that is encrypted with an RSA key of 4,096 bits takes 684 bytes.
+/// Maximum password size, as in OpenStack. A password that is encrypted with an RSA key of 4,096 bits takes
+/// 684 bytes.
 const PASSWORD_BYTES_MAX: usize = 1020;
 const VERSIONS_EC2: [&str; 2] = ["2009-04-04", "latest"];
-/// A guest has as many connections at once; further ones are closed, so that none can use up the server's.
+/// Maximum concurrent connections per guest. Further ones are closed, so that one guest cannot use up all of
+/// the server's connections.
 const CONNECTIONS_MAX: u32 = 16;
-/// Everything that there is to read is read by then.
+/// Maximum lifetime of a connection, which is enough to read all metadata.
 const CONNECTION_TIME: Duration = Duration::from_secs(30);
 
-/// Connections of guests, each with the port and the VM that it is of.
+/// Incoming connections of guests, each with its port and VM.
 pub type Visits = mpsc::Receiver<(TcpStream, ResourceId, VmId)>;
 
 /// How many connections each guest has.
@@ -96,7 +98,7 @@ pub async fn serve(visits: &mut Visits, proposer: &Proposer, stop: CancellationT
             });
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIME);
-            // A guest that breaks off, or takes too long, is told nothing more.
+            // A guest that breaks off, or takes too long, gets no further response.
             let _ = timeout(CONNECTION_TIME, http.serve_connection(TokioIo::new(stream), service)).await;
         });
     }
@@ -194,7 +196,7 @@ fn find(files: &Files, path: &str) -> Option<Found> {
     (!names.is_empty()).then(|| Found::Directory(names.into_iter().collect()))
 }
 
-/// Everything that there is to read, by path.
+/// Returns all metadata files of a VM, by path.
 fn files(state: &State, vm: &Vm, user_data: &[u8]) -> Files {
     let mut files = Files::new();
     let openstack = openstack(state, vm);

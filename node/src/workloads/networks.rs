@@ -46,17 +46,17 @@ use crate::{
     services::Service,
 };
 
-/// What was changed by hand is as ordered again within this, and the time that it takes.
+/// Check interval. Manual changes are reverted within this time, plus the time that the repair takes.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How often the addresses of this server's interfaces are compared with those in the state.
 const REPORT_INTERFACES_EVERY: Duration = Duration::from_secs(30);
-/// A report that the state does not show by then was lost.
+/// A report that has not appeared in the state after this time is assumed lost, and sent again.
 const REPEAT_REPORT_AFTER: Duration = Duration::from_secs(10);
-/// Until this node knows for the first time what the city wants.
+/// Poll interval until this node first learns the city's desired state.
 const LOOK_FIRST_EVERY: Duration = Duration::from_millis(200);
-/// A guest's ports are made within this, or its start is tried again later.
+/// Timeout for a guest's ports to be created, after which its start is retried later.
 const IN_FORCE_WITHIN: Duration = Duration::from_secs(20);
-/// A guest in the same city answers sooner, or does not listen.
+/// Connection timeout. A guest in the same city responds sooner if it is listening.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
 /// A port of a guest that runs here.
@@ -66,16 +66,16 @@ struct Port {
     router: NetNumber,
     addresses: Vec<IpAddr>,
     is_bridged: bool,
-    /// Its guest is being migrated here.
+    /// The port's guest is being migrated to this node.
     is_arriving: bool,
 }
 
-/// What was carried out last.
+/// The most recently applied configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct InForce {
     ports: BTreeMap<VmId, Vec<Port>>,
     instance_ports: BTreeSet<ResourceId>,
-    /// What is in the way of the latest order.
+    /// Why the latest desired state could not be applied.
     trouble: Option<String>,
 }
 
@@ -83,15 +83,15 @@ struct InForce {
 pub struct TenantNetworks {
     driver: Networks,
     own_address: IpAddr,
-    /// Of the city that this server belongs to.
+    /// The state of the city that this server belongs to.
     published: RwLock<Option<Published>>,
     in_force: watch::Sender<InForce>,
     /// The desired state that the driver got last, and the paths that its probes found blocked.
     applied: watch::Sender<Option<NodeNetwork>>,
     blocked: watch::Sender<Vec<Blocked>>,
-    /// What this server lacks for them.
+    /// What this server lacks for tenant networks.
     missing: watch::Sender<Option<String>>,
-    /// Guests that ask what they are to be. Held by the member that answers them.
+    /// Guests' connections to the metadata service. The task that serves them takes the receiver.
     visits: Mutex<Option<Visits>>,
 }
 
@@ -125,7 +125,7 @@ impl InForce {
     }
 }
 
-/// What is in the way of networks on this server, with what fixes it.
+/// Describes what prevents networks on this server, and how to fix it.
 fn describe(missing: &[Missing]) -> Option<String> {
     let told: Vec<String> =
         missing.iter().map(|it| format!("{} (as root: {})", it.what, it.command)).collect();
@@ -151,7 +151,8 @@ impl TenantNetworks {
         })
     }
 
-    /// What this server can do, given what it could without a thought for networks: a VM that nobody can reach is of no use.
+    /// Reports the server as unable to run VMs while its tenant networks do not work, because a VM that
+    /// nobody can reach is useless.
     pub fn compute(&self, mut without: watch::Receiver<Compute>) -> watch::Receiver<Compute> {
         let mut missing = self.missing.subscribe();
         let together = |compute: &Compute, missing: &Option<String>| match missing {
@@ -162,7 +163,8 @@ impl TenantNetworks {
         let (compute, follow) = watch::channel(first);
         tokio::spawn(async move {
             loop {
-                // The hypervisor drops its sender when its answer is final; the networks can still change.
+                // The hypervisor drops its sender once its result is final, but the networks can still
+                // change.
                 tokio::select! {
                     Ok(()) = without.changed() => {}
                     Ok(()) = missing.changed() => {}
@@ -175,7 +177,8 @@ impl TenantNetworks {
         follow
     }
 
-    /// The service that keeps them as the state says. They stay as they are when it ends, and guests notice nothing.
+    /// The service that reconciles the networks with the state. They stay unchanged when it ends, and guests
+    /// notice nothing.
     pub fn service(
         self: Arc<Self>,
         proposer: Proposer,
@@ -195,7 +198,8 @@ impl TenantNetworks {
         }
     }
 
-    /// Other servers close these addresses to their guests, and `network trace` needs their subnets.
+    /// Reports this server's interfaces. Other servers block these addresses for their guests, and
+    /// `network trace` needs their subnets.
     async fn report_interfaces(&self, proposer: &Proposer) {
         // A server that lacks `ip` runs no VMs, and reports that instead.
         let Ok(found) = self.driver.interfaces().await else { return };
@@ -206,7 +210,8 @@ impl TenantNetworks {
         }
     }
 
-    /// Other servers need the key, and administrators see from it whether encryption is in force.
+    /// Reports this server's tunnels. Other servers need the key, and it shows administrators whether
+    /// encryption is in force.
     async fn report_tunnels(&self, proposer: &Proposer, last: &mut Option<(Instant, NodeTunnels)>) {
         let Some(found) = self.driver.tunnels().await.ok().and_then(|it| it.report) else { return };
         let is_pending =
@@ -220,7 +225,7 @@ impl TenantNetworks {
         }
     }
 
-    /// Tells guests about themselves, until cancelled.
+    /// Serves metadata to guests until cancelled.
     pub async fn inform(self: Arc<Self>, proposer: Proposer, stop: CancellationToken) {
         if let Some(visits) = &mut *self.visits.lock().await {
             metadata::serve(visits, &proposer, stop).await;
@@ -230,7 +235,8 @@ impl TenantNetworks {
     async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let mut missing = self.driver.missing().await;
         let is_equipped = missing.is_empty();
-        // Without WireGuard it gets no new guests, and still has to apply the rules that hold clear text back.
+        // Continue without WireGuard: the node then gets no new guests, but must still apply the rules that
+        // block unencrypted traffic.
         if order.encryption == TunnelEncryption::On {
             missing.extend(self.driver.tunnels().await?.lacks);
         }
@@ -242,12 +248,13 @@ impl TenantNetworks {
         let done = self.driver.maintain(order).await;
         self.applied.send_replace(Some(order.clone()));
         let trouble = done.as_ref().err().map(ToString::to_string);
-        // Those whose router is in order may go on, whatever else is in the way: the driver refuses the others.
+        // Publish the configuration even after an error. Guests whose router works can continue, and the
+        // driver refuses the others.
         self.in_force.send_replace(InForce::of(order, trouble));
         done
     }
 
-    /// Of a card that is created now, in a network that uses the tunnels.
+    /// The MTU of a NIC that is created now in a network that uses the tunnels.
     pub fn mtu(&self) -> u32 {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner);
         let encryption = published.as_ref().map(|it| it.state().tunnel_encryption());
@@ -258,7 +265,7 @@ impl TenantNetworks {
         if port.is_bridged { ETHERNET_MTU } else { self.mtu() }
     }
 
-    /// Waits until the port of an instance is in force.
+    /// Waits until an instance's port has been configured on this node.
     pub async fn await_port(&self, port: ResourceId) -> Result<(), String> {
         let mut in_force = self.in_force.subscribe();
         if let Ok(Ok(_)) =
@@ -274,7 +281,7 @@ impl TenantNetworks {
         self.driver.plug(port).await
     }
 
-    /// The ports of a VM here, as soon as they are in force.
+    /// Returns a local VM's ports, once they have been configured.
     async fn ports(&self, doing: &str, vm: VmId) -> Result<Vec<Port>, DriverError> {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(published) = published else { return Ok(Vec::new()) };
@@ -296,13 +303,14 @@ impl TenantNetworks {
     }
 }
 
-/// A node that does not know itself up to date keeps what it has: VMs may have gone elsewhere with their addresses.
+/// Service that applies the network configuration. A node that is not known to be up to date keeps its
+/// current one, because VMs may have moved elsewhere with their addresses.
 pub struct NetworkConfiguration {
     networks: Arc<TenantNetworks>,
     proposer: Proposer,
     fresh: watch::Receiver<Option<Instant>>,
     applied: watch::Receiver<u64>,
-    /// The state from which the order was derived.
+    /// The state from which the configuration was derived.
     known: Arc<State>,
     order: Option<NodeNetwork>,
     report_at: Instant,
@@ -357,7 +365,8 @@ fn report_repairs(proposer: &Proposer, repairs: Vec<Repair>) {
     report(proposer, Report::NetworkRepaired { what });
 }
 
-/// In the background: without a quorum a proposal takes seconds, in which hung processes would not be replaced.
+/// Sends a report in the background. Without a quorum a proposal takes seconds, during which hung processes
+/// would not be replaced.
 fn report(proposer: &Proposer, report: Report) {
     let (proposer, node) = (proposer.clone(), proposer.me());
     let batch = Command::Report(ReportBatch { node, reports: vec![report] });
@@ -402,7 +411,7 @@ impl Connections for TenantNetworks {
         Ok(())
     }
 
-    /// Each line begins with the number of its router.
+    /// Lists the VM's tracked connections. Each line begins with the number of its router.
     async fn tracked(&self, vm: VmId) -> String {
         let ports = self.in_force.borrow().ports.get(&vm).cloned().unwrap_or_default();
         let mut all = String::new();
@@ -447,7 +456,8 @@ impl Connections for TenantNetworks {
         for (router, address) in addresses {
             match timeout(CONNECT_WITHIN, self.driver.connect(router, SocketAddr::new(address, port))).await {
                 Ok(Ok(stream)) => return Ok(stream),
-                // A refusal shows that the guest is up, so it says more than the failure of a further address.
+                // Keep a "connection refused" error: it shows that the guest is up, so it is more useful than
+                // a later address's failure.
                 _ if why.contains("Connection refused") => {}
                 Ok(Err(error)) => why = format!("{address}: {error}"),
                 Err(_) => why = format!("{address} does not answer"),

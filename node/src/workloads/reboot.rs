@@ -12,16 +12,19 @@ use crate::{
     wire::{self, AnnounceRestart},
 };
 
-/// Whoever does not answer may lead next, and starts VMs elsewhere: nothing runs twice by that.
+/// Timeout for announcing the reboot to a node. A node that misses it may become leader and start the VMs
+/// elsewhere, but no VM runs twice because of that.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// An announcement counts for a minute, and the guests may take longer to shut down.
+/// Interval at which the restart is announced again. An announcement is valid for a minute, and the guests
+/// may take longer to shut down.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What libvirt's own service is told to do with guests.
+/// The file that configures what libvirt's own service does with guests.
 const GUESTS: &str = "/etc/default/libvirt-guests";
 
-/// A symbolic link to a random id, which a boot removes. The kernel's own id would not change when a container restarts.
+/// A symlink whose target is a random id, and which a reboot removes. The kernel's boot id would not do,
+/// because it stays the same when a container restarts.
 const BOOT_ID: &str = "/run/scp-boot-id";
 
 pub(crate) fn boot_id() -> Result<String, String> {
@@ -33,12 +36,12 @@ pub(crate) fn boot_id() -> Result<String, String> {
     }
 }
 
-/// Ignores an order from before the last boot.
+/// Reboots the server, unless the request predates the last boot.
 pub(crate) async fn once(proposer: &Proposer, ordered_for: &str, vms: LeftVms) -> Result<(), String> {
     if boot_id()? == ordered_for { reboot(proposer, vms).await } else { Ok(()) }
 }
 
-/// Returns when systemd has taken the order; why it has not.
+/// Requests a reboot. Returns when systemd has accepted the request, or the reason why it has not.
 pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
     if let Some(why) = guests_begin_by_themselves() {
         return Err(why);
@@ -70,7 +73,7 @@ pub(crate) async fn systemctl(verb: &str) -> Result<(), String> {
     }
 }
 
-/// Has the others leave this server's VMs to it.
+/// Announces the reboot, so that the other nodes leave this server's VMs on it.
 async fn announce(proposer: &Proposer) {
     let (state, me) = (proposer.published.state(), proposer.me());
     let others = state.nodes_up().map(|node| node.id).filter(|node| *node != me);
@@ -78,7 +81,8 @@ async fn announce(proposer: &Proposer) {
         .await;
 }
 
-/// Why VMs could run twice when this server starts: some may run elsewhere by then.
+/// Returns a warning if libvirt starts guests at boot. They could then run twice, because some may have moved
+/// elsewhere by then.
 pub fn guests_begin_by_themselves() -> Option<String> {
     let text = fs::read_to_string(GUESTS).unwrap_or_default();
     starts_guests(&text).then(|| {
@@ -86,7 +90,7 @@ pub fn guests_begin_by_themselves() -> Option<String> {
     })
 }
 
-/// Whether a configuration of libvirt-guests says so. Debian's default does not.
+/// Whether a configuration of libvirt-guests starts guests at boot. Debian's default does not.
 pub fn starts_guests(text: &str) -> bool {
     let mut settings = text.lines().filter_map(|line| line.trim().strip_prefix("ON_BOOT="));
     settings.next_back().is_some_and(|value| value.trim_matches(['"', '\'', ' ']) == "start")

@@ -8,9 +8,9 @@ use scp_drivers::Images;
 
 use crate::services::Service;
 
-/// Every chunk is read once a week, as storage arrays do.
+/// Interval between scrubs. Every chunk is read once a week, as storage arrays do.
 const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
-/// A start is busy enough.
+/// Delay before the first scrub, because a node is busy right after its start.
 const AFTER_START: Duration = Duration::from_secs(3600);
 
 pub struct ImageScrub(pub Arc<Images>);

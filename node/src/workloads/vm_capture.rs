@@ -33,13 +33,13 @@ use crate::{
     wire::{self, Opening},
 };
 
-/// Longer than the timers of the freeze and the holds together.
+/// Timeout of a capture request. It exceeds the combined timeouts for freezing the guest and holding writes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// An answer lists at most three nodes for each of sixteen volumes.
+/// Maximum message size. A response lists at most three nodes for each of sixteen volumes.
 const MESSAGE_BYTES_MAX: u16 = 8192;
 
-/// A volume whose head holds writes.
+/// A volume whose writes are paused by its head.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HeldVolume {
     pub(crate) head: Epoch,
@@ -60,7 +60,7 @@ pub(crate) async fn capture(
     Ok(VmCapture { at, consistency, disks })
 }
 
-/// The reader's side. The result is in the order of `volumes`.
+/// Freezes a VM's volumes, on the reader's side. The result is in the order of `volumes`.
 pub async fn freeze(
     proposer: &Proposer,
     engines: &Engines,
@@ -115,7 +115,8 @@ async fn read(
     stream.write_u8(0).await?;
     stream.flush().await?;
     let consistency = receive(&mut stream).await?;
-    // A head that is cut off does not know that it has a successor, which holds nothing.
+    // Check that the heads are still current. A head that is cut off does not know that it has a successor,
+    // which is not holding writes.
     proposer.raft.linearizable().await.map_err(failed)?;
     let now = proposer.published.state();
     for (volume, held) in volumes.iter().zip(&held) {
@@ -127,7 +128,7 @@ async fn read(
     Ok(Captured { at, consistency, frozen })
 }
 
-/// The side of the VM's node. It serves one reader.
+/// Pauses writes to a VM's volumes, on the VM's node, while one reader freezes their replicas.
 pub(crate) async fn hold(
     proposer: Proposer,
     engines: Engines,
@@ -158,7 +159,7 @@ async fn hold_for_reader(
     if let Some(id) = volumes.iter().find(|id| state.is_reverting(**id)) {
         return Err(about(&state, *id, "it is being reverted"));
     }
-    // First: the guest writes while it freezes.
+    // Freeze the guest before holding writes, because freezing makes it flush its own writes.
     let frozen = engines.hypervisor.freeze(vm).await;
     let holds = volumes.iter().map(async |volume| {
         Held::begin(&paths.head_socket(*volume)).await.map_err(|error| about(&state, *volume, error))
@@ -186,7 +187,7 @@ async fn hold_for_reader(
     })
 }
 
-/// None: the state knows less than the head, or names another one.
+/// Returns `None` if the state lags behind the head, or names another head.
 pub(crate) fn held_volume(state: &State, me: NodeId, volume: ResourceId, hold: &Held) -> Option<HeldVolume> {
     let status = state
         .storage

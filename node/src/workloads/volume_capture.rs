@@ -23,18 +23,18 @@ use crate::{
     wire::{self, SyncShare},
 };
 
-/// A share's server may have cached gigabytes.
+/// Timeout for syncing a share, whose server may have cached gigabytes.
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// One or several frozen volumes.
 pub struct Captured<T> {
-    /// They have every write that had completed at this time.
+    /// The volumes contain every write that had completed at this time.
     pub at: Timestamp,
     pub consistency: SnapshotConsistency,
     pub frozen: T,
 }
 
-/// Freezes a volume for a backup. It needs a quorum, which confirms that the replica was current.
+/// Freezes a volume for a backup. Needs a quorum, to confirm that the frozen replica was current.
 pub async fn freeze(
     proposer: &Proposer,
     engines: &Engines,
@@ -53,7 +53,8 @@ pub async fn freeze(
     }
     let (node, frozen) = freeze_idle_replica(engines, lineage(&state, volume), nodes).await?;
     proposer.raft.linearizable().await.map_err(no_quorum)?;
-    // A revert to an image replaces the replica, so this also confirms the lineage.
+    // Check that the replica is unchanged. This also detects a revert to an image, which replaces the
+    // replica.
     let standing = |state: &State| {
         let status = state.storage.volumes.get(&volume).filter(|status| status.is_current(node.id))?;
         status
@@ -181,7 +182,7 @@ pub(crate) async fn sync(
     })
 }
 
-/// The side of the share's server.
+/// Syncs a share on the node that serves it.
 pub(crate) async fn sync_here(engines: &Engines, volume: ResourceId) -> Result<(), String> {
     let Some(apps) = &engines.apps else { return Ok(()) };
     apps.sync_share(volume).await.map_err(|error| error.to_string())

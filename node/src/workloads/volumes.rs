@@ -22,7 +22,8 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two heads: the guest of the first one has gone on by then.
+/// Delay between replacing two outdated heads, so that the first one's guest has resumed before the next is
+/// paused.
 const REPLACE_EVERY: Duration = Duration::from_secs(5);
 const ROTATE_INTERVAL: Duration = Duration::from_secs(5);
 const BUDGET_INTERVAL: Duration = Duration::from_secs(2);
@@ -129,7 +130,8 @@ impl Service for ProcessWatchdog {
     }
 }
 
-/// Only its head knows what a stale copy lacks: a new one would copy everything.
+/// Whether all replicas are in sync, so that the head can be replaced. Only the head knows what a stale
+/// replica lacks; a new head would copy everything.
 fn is_in_sync(state: &State, volume: ResourceId) -> bool {
     state
         .storage

@@ -10,7 +10,7 @@ use std::{
 
 use super::{Disk, DiskError, DiskFile, Executor};
 
-/// Held locked while the directory is in use. Not listed.
+/// The file that is held locked while the directory is in use. It is not listed.
 const LOCK: &str = "lock";
 /// Zeroes are written in pieces of this size.
 const ZERO_BYTES: usize = 1 << 20;
@@ -60,7 +60,7 @@ impl Disk for FileDisk {
             .write(true)
             .open(&path)
             .map_err(|error| named(&path, error))?;
-        // A half made file is of no use to anybody, and its space is wanted.
+        // Remove a half-created file, which is useless and takes space.
         zero(&file, size).map_err(|error| {
             let _ = std::fs::remove_file(&path);
             named(&path, error)
@@ -109,8 +109,8 @@ impl Disk for FileDisk {
     }
 }
 
-/// Allocates and zeroes, so that later writes change no metadata: their `fdatasync` then needs no
-/// journal commit, which is 25 times faster while others write to the same file system.
+/// Allocates and zeroes a file, so that later writes change no metadata. Their `fdatasync` then needs no
+/// journal commit, which is 25 times faster while other processes write to the same file system.
 fn zero(file: &File, size: u64) -> std::io::Result<()> {
     if size == 0 {
         return Ok(());

@@ -25,16 +25,16 @@ pub trait Disk: Send + Sync + 'static {
     fn create(&self, name: &str, size: u64) -> Result<Arc<dyn DiskFile>, DiskError>;
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError>;
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
-    /// Removing a name that is not there is no error.
+    /// Removes a file. A missing name is not an error.
     fn remove(&self, name: &str) -> Result<(), DiskError>;
-    /// All names, sorted.
+    /// Lists all file names, sorted.
     fn list(&self) -> Result<Vec<String>, DiskError>;
     fn sync_dir(&self) -> Result<(), DiskError>;
     /// Where blocking calls to this disk run.
     fn place(&self) -> Executor;
 
-    /// Writes a small file whole: afterwards the name holds the new bytes, or, when power is lost
-    /// before it returns, the old or the new ones.
+    /// Writes a small file atomically. Afterwards the name holds the new bytes; if power is lost before it
+    /// returns, the old or the new ones.
     fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
         let new = format!("{name}.new");
         self.remove(&new)?;
@@ -55,10 +55,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn size(&self) -> Result<u64, DiskError>;
 }
 
-/// Why the disk did not do it.
+/// Why a disk operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
-    /// No space, quota or inodes left: waits for an operator, then works again.
+    /// No space, quota or inodes are left. The disk works again once an operator has freed some.
     #[error("no space left on the disk")]
     Full,
     #[error("{0} does not exist")]
@@ -82,15 +82,15 @@ impl From<DiskError> for io::Error {
     }
 }
 
-/// Awaited before each piece of work on a disk that is used from tasks: simulated latency and stalls.
+/// A hook that is awaited before each operation on a simulated disk, to inject latency and stalls.
 pub type Gate = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
 /// Where blocking calls to a disk run, and other work that takes long.
 #[derive(Clone)]
 pub enum Executor {
-    /// On a thread of their own.
+    /// Calls run on a dedicated thread.
     Thread,
-    /// Inline in a task, each piece of work after the gate.
+    /// Calls run inline in a task, each after the gate.
     Task(Gate),
 }
 

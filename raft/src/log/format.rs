@@ -19,37 +19,38 @@ use super::record::{Base, Record};
 
 /// The format that this release writes; it reads all up to it.
 pub(crate) const FORMAT: u16 = 1;
-/// Bytes before the first group: one page, so that the head is never written again.
+/// Size of a segment's header: one page, so that the header is never written again.
 pub(crate) const HEAD_BYTES: usize = 4096;
-/// Groups start at multiples of this.
+/// Record groups start at file offsets that are multiples of this.
 pub(crate) const ALIGN: usize = 8;
-/// Bytes of a group before its records.
+/// Size of a group's header, which precedes its records.
 pub(crate) const GROUP_HEAD_BYTES: usize = 24;
-/// What the kernel keeps of a file, and writes, at once.
+/// The unit in which the kernel caches and writes a file.
 const PAGE_BYTES: u64 = 4096;
-/// Bytes of a seal.
+/// Size of a seal, the marker that records up to which group the log was synced.
 pub(crate) const SEAL_BYTES: usize = 16;
 
 const MAGIC: [u8; 8] = *b"SCPRAFT\0";
 const GROUP_MAGIC: u32 = 0x5047_5246;
 const SEAL_MAGIC: u32 = 0x4c53_5246;
-/// Where the checksummed part of a segment's head starts.
+/// Offset of the checksummed part of a segment's header.
 const HEAD_CHECKED_FROM: usize = 16;
 
-/// How many zeroes are written behind what ends at `end`: enough for a group's head, so that nothing old
-/// follows at once, and up to the end of a page, since one that is written in part may have to be read before.
+/// The number of zeroes to write after data that ends at `end`. It covers a group's header, so that no old
+/// data follows directly, and extends to the end of a page, since a partly written page may have to be read
+/// first.
 pub(crate) fn clear_behind(end: u64, size: u64) -> usize {
     let clear = (end + GROUP_HEAD_BYTES as u64).next_multiple_of(PAGE_BYTES).min(size);
     (clear - end) as usize
 }
 
-/// What a segment says of itself.
+/// The header of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHead {
     pub(crate) sequence: u64,
     pub(crate) salt: u64,
     pub(crate) first_group: u64,
-    /// Bytes of the file: a shorter one was cut, by whomever.
+    /// The file's size. A shorter file has been truncated.
     pub(crate) size: u64,
     pub(crate) base: Base,
 }
@@ -62,7 +63,7 @@ pub(crate) enum HeadError {
     Malformed,
 }
 
-/// The fixed part behind the checksum.
+/// The fixed part after the checksum.
 #[derive(Serialize, Deserialize)]
 struct HeadBody {
     sequence: u64,
@@ -136,7 +137,7 @@ impl GroupBuilder {
         Self::with_room(0)
     }
 
-    /// For some `room` bytes of records, and the zeroes behind them.
+    /// Reserves capacity for about `room` bytes of records, and the zeroes after them.
     pub(crate) fn with_room(room: usize) -> Self {
         let behind = GROUP_HEAD_BYTES + PAGE_BYTES as usize;
         let mut bytes = Vec::with_capacity(GROUP_HEAD_BYTES + room + ALIGN + behind);
@@ -163,8 +164,8 @@ impl GroupBuilder {
         self.records += 1;
     }
 
-    /// Takes the record away that was added last, with which the group had become too large: the next group
-    /// begins with it. `before`: the bytes without it.
+    /// Removes the last record, which made the group too large, and starts the next group with it. `before`
+    /// is the size without it.
     pub(crate) fn split_last(&mut self, before: usize) -> Self {
         let mut next = Self::new();
         next.bytes.extend(self.bytes.drain(before..));
@@ -203,7 +204,7 @@ pub(crate) struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// The whole and undamaged group at the start of `bytes`.
+    /// Parses the complete, undamaged group at the start of `bytes`.
     pub(crate) fn parse(salt: u64, bytes: &'a [u8]) -> Option<Self> {
         let head = bytes.get(..GROUP_HEAD_BYTES)?;
         if number32(head, 0) != GROUP_MAGIC {
@@ -219,7 +220,7 @@ impl<'a> Group<'a> {
         Some(Self { number: number64(head, 8), size, records: number32(head, 20), payload })
     }
 
-    /// Its records; none when the checksum holds but the bytes are no records.
+    /// The group's records; `None` if the checksum matches but the bytes are not valid records.
     pub(crate) fn records(&self) -> Option<Vec<Record>> {
         let mut rest = self.payload;
         let mut records = Vec::new();
@@ -237,7 +238,7 @@ impl<'a> Group<'a> {
     }
 }
 
-/// Says that all groups up to `number` were synced before it was written.
+/// Encodes a seal, which states that all groups up to `number` were synced before it was written.
 pub(crate) fn encode_seal(salt: u64, number: u64) -> [u8; SEAL_BYTES] {
     let mut out = [0; SEAL_BYTES];
     out[..4].copy_from_slice(&SEAL_MAGIC.to_le_bytes());
@@ -247,7 +248,7 @@ pub(crate) fn encode_seal(salt: u64, number: u64) -> [u8; SEAL_BYTES] {
     out
 }
 
-/// The number that the seal at the start of `bytes` vouches for.
+/// Parses the seal at the start of `bytes`, and returns the number of the last group that it marks as synced.
 pub(crate) fn parse_seal(salt: u64, bytes: &[u8]) -> Option<u64> {
     let seal = bytes.get(..SEAL_BYTES)?;
     let holds = number32(seal, 0) == SEAL_MAGIC && checksum(salt, &seal[8..]) == number32(seal, 4);

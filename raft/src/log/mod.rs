@@ -52,10 +52,10 @@ pub(crate) use store::{Log, entry_bytes};
 pub enum LogError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Synced data was changed. Nothing is cut: replace the disk and let the node join again.
+    /// Synced data was altered. Nothing is truncated: replace the disk and let the node join again.
     #[error("log file {file} is damaged at byte {offset}: {why}")]
     Corrupt { file: String, offset: u64, why: String },
-    /// Written by a newer release.
+    /// The file was written by a newer release.
     #[error("log file {file} has format {found}, this release reads up to {supported}")]
     Version { file: String, found: u16, supported: u16 },
 }

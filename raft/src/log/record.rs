@@ -17,12 +17,12 @@ pub(crate) struct Position {
     pub(crate) index: u64,
 }
 
-/// Whom this node follows, or would vote for.
+/// A vote: the node that this node follows or would vote for in a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Ballot {
     pub(crate) term: u64,
     pub(crate) candidate: NodeId,
-    /// A quorum granted it.
+    /// A quorum granted the vote.
     pub(crate) won: bool,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Members {
     pub(crate) all: BTreeSet<NodeId>,
 }
 
-/// Of bytes that are shared, or borrowed from where they are read.
+/// Content whose bytes are either shared, or borrowed from the read buffer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Content<B = Bytes> {
     /// A new leader's first entry.
@@ -53,15 +53,15 @@ pub(crate) struct LogEntry<B = Bytes> {
 pub(crate) enum Record {
     Vote(Ballot),
     Entry(LogEntry),
-    /// Everything behind this position is void; none: everything.
+    /// Discards all entries after this position; with `None`, the entire log.
     TruncateAfter(Option<Position>),
     /// Everything up to here is covered by a snapshot.
     Purge(Position),
-    /// Known to be committed; written along with other records, never for its own sake.
+    /// This position is known to be committed. The record is written along with others, never on its own.
     Committed(Position),
 }
 
-/// What a segment starts from, so that the segments before it can be dropped.
+/// The state that a segment starts from, so that earlier segments can be dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Base {
     pub(crate) vote: Option<Ballot>,
@@ -70,7 +70,7 @@ pub(crate) struct Base {
 }
 
 impl LogEntry<&[u8]> {
-    /// The same as a part of the message that it was read from.
+    /// Converts the entry so that it shares the bytes of the message that it was read from, without a copy.
     pub(crate) fn within(self, message: &Bytes) -> LogEntry {
         let content = match self.content {
             Content::Blank => Content::Blank,
@@ -82,7 +82,7 @@ impl LogEntry<&[u8]> {
 }
 
 impl LogEntry {
-    /// Bytes that it takes when it is encoded, roughly.
+    /// The approximate encoded size, in bytes.
     pub(crate) fn room(&self) -> usize {
         const POSITION_BYTES: usize = 48;
         let content = match &self.content {
@@ -95,7 +95,7 @@ impl LogEntry {
 }
 
 impl Record {
-    /// The same.
+    /// Estimated size of the encoded record, in bytes.
     pub(crate) fn room(&self) -> usize {
         match self {
             Self::Entry(entry) => entry.room(),
@@ -168,7 +168,7 @@ impl From<LogEntry> for Entry {
     }
 }
 
-/// A membership and where it stands in the log.
+/// A membership and its position in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PlacedMembers {
     pub(crate) at: Option<Position>,

@@ -39,11 +39,11 @@ fn parse_segment_name(name: &str) -> Option<u64> {
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok()).flatten()
 }
 
-/// What the log held.
+/// The contents recovered from the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Recovered {
     pub(crate) base: Base,
-    /// Consecutive, behind `base.purged`.
+    /// Consecutive entries, starting after `base.purged`.
     pub(crate) entries: VecDeque<LogEntry>,
     /// An unfinished write was removed from the end.
     pub(crate) cut: bool,
@@ -54,19 +54,19 @@ pub(crate) struct ReadSegment {
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) head: SegmentHead,
     pub(crate) size: u64,
-    /// Where the next group goes.
+    /// The offset of the next group.
     pub(crate) end: u64,
-    /// Highest index of an entry in it.
+    /// Highest index of an entry in the segment.
     pub(crate) index_max: Option<u64>,
 }
 
-/// Segments, oldest first, and what they hold. `void_from`: groups from this number on failed to sync
-/// in this process and are void, whatever the page cache says.
+/// Recovers the segments, oldest first, and their contents. Groups from `void_from` on failed to sync in this
+/// process, so they are discarded even if the page cache still has them.
 pub(crate) fn recover(
     disk: &dyn Disk,
     void_from: Option<u64>,
 ) -> Result<(Vec<ReadSegment>, u64, Recovered), LogError> {
-    // A name that only memory holds must not carry acknowledged data.
+    // Sync the directory: a name that exists only in memory must not carry acknowledged data.
     disk.sync_dir()?;
     let mut sequences: Vec<u64> = disk.list()?.iter().filter_map(|name| parse_segment_name(name)).collect();
     sequences.sort_unstable();
@@ -122,7 +122,7 @@ fn read_head(name: &str, bytes: &[u8]) -> Result<SegmentHead, LogError> {
 }
 
 struct Found {
-    /// Where the groups end.
+    /// The offset at which the groups end.
     end: usize,
     last_group_at: Option<usize>,
     next_group: u64,
@@ -169,7 +169,8 @@ impl Scan<'_> {
         Ok(found)
     }
 
-    /// Applies the torn-tail rule to what stands behind the last good group.
+    /// Decides whether the data after the last good group is an unfinished write, which is dropped, or
+    /// corruption.
     fn judge_tail(&self, found: &mut Found) -> Result<(), LogError> {
         let tail = &self.bytes[found.end..];
         let sealed = parse_seal(self.head.salt, tail).is_some_and(|number| number + 1 == found.next_group);
@@ -189,9 +190,10 @@ impl Scan<'_> {
     }
 }
 
-/// Ends the log behind the last good group, and writes that group again: a process that was killed between a write
-/// and its sync, or whose sync failed, leaves bytes that only memory holds, and openraft takes what it reads for
-/// durable. What else an unfinished write left is no group without its begin.
+/// Ends the log after the last good group, and rewrites that group to make it durable. This is needed because
+/// a killed process or a failed sync leaves bytes that exist only in memory, and openraft treats what it
+/// reads as durable. Other remains of an unfinished write are harmless, because they cannot parse as a group
+/// without their beginning.
 fn mend(file: &dyn DiskFile, bytes: &[u8], found: &Found) -> Result<bool, LogError> {
     let from = found.last_group_at.unwrap_or(found.end);
     let mut end = bytes[from..found.end].to_vec();
@@ -201,12 +203,12 @@ fn mend(file: &dyn DiskFile, bytes: &[u8], found: &Found) -> Result<bool, LogErr
     Ok(found.torn)
 }
 
-/// Follows the records.
+/// Rebuilds the log's state from its records.
 #[derive(Default)]
 struct Replay {
     base: Base,
     entries: VecDeque<LogEntry>,
-    /// Index that the next entry must have; none before the first one.
+    /// The index that the next entry must have; `None` before the first one.
     next: Option<u64>,
     cut: bool,
 }
@@ -235,8 +237,8 @@ impl Replay {
                 if self.base.purged.is_none_or(|purged| purged.index < at.index) {
                     self.base.purged = Some(at);
                 }
-                // Without a position so far (this is the first segment left) none can be concluded:
-                // entries behind the purged ones may stand in segments that are gone.
+                // If the next index is still unknown (this is the first remaining segment), leave it unknown:
+                // entries after the purged ones may be in segments that are gone.
                 self.next = self.next.map(|next| next.max(at.index + 1));
             }
             Record::Committed(at) => self.base.committed = Some(at),
@@ -245,7 +247,7 @@ impl Replay {
     }
 
     fn finish(mut self) -> Result<Recovered, LogError> {
-        // Entries of a first segment that a later purge covers, though it still stands.
+        // Drop the entries of a first segment that still exists although a later purge covers them.
         if let Some(purged) = self.base.purged {
             while self.entries.front().is_some_and(|entry| entry.at.index <= purged.index) {
                 self.entries.pop_front();

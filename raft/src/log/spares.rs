@@ -8,11 +8,12 @@ use std::sync::{Arc, mpsc};
 
 use crate::disk::{Disk, DiskError, DiskFile};
 
-/// A new segment; old ones have a number behind it. There is one new one at most.
+/// File name of a newly created spare segment, of which there is at most one. Recycled segments have a number
+/// appended.
 const SPARE: &str = "spare";
 const SPARE_NEW: &str = "spare.new";
-/// Old segments that are kept. A snapshot frees as many as were written since the one before: with the
-/// default sizes, six.
+/// Maximum number of old segments that are kept for reuse. A snapshot frees as many as were written since the
+/// previous one: six with the default sizes.
 const OLD_MAX: usize = 8;
 
 pub(super) struct Spare {
@@ -25,14 +26,14 @@ type Made = Result<Spare, DiskError>;
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     segment_bytes: u64,
-    /// The last one is taken first: it was written last, and the kernel may still have its pages.
+    /// The last spare is taken first: it was written last, and the kernel may still have its pages.
     ready: Vec<Spare>,
-    /// A thread makes one.
+    /// Set while a thread is creating a spare.
     making: Option<mpsc::Receiver<Made>>,
 }
 
 impl Spares {
-    /// Those that an earlier run left.
+    /// Opens the spares that an earlier run left.
     pub(super) fn open(disk: Arc<dyn Disk>, segment_bytes: u64) -> Result<Self, DiskError> {
         disk.remove(SPARE_NEW)?;
         let mut ready = Vec::new();
@@ -51,13 +52,13 @@ impl Spares {
         self.ready.len()
     }
 
-    /// One of them, made if there is none.
+    /// Takes a spare, creating one if there is none.
     pub(super) fn take(&mut self) -> Result<Spare, DiskError> {
         self.replenish()?;
         Ok(self.ready.pop().expect("one was made, or that failed"))
     }
 
-    /// Makes one when there is none, or waits for the one that is being made.
+    /// Creates a spare if there is none, or waits for the one that is being created.
     pub(super) fn replenish(&mut self) -> Result<(), DiskError> {
         if self.ready.is_empty() {
             self.settle()?;
@@ -68,8 +69,8 @@ impl Spares {
         Ok(())
     }
 
-    /// The same on a thread of its own, which calls `made` at its end: then ask again. An error is that
-    /// of the attempt that ended.
+    /// Replenishes the spares on a separate thread, which calls `made` when it is done; call this again then.
+    /// An error belongs to the attempt that has ended.
     pub(super) fn replenish_aside(&mut self, made: impl FnOnce() + Send + 'static) -> Result<(), DiskError> {
         if let Some(making) = &self.making {
             return match making.try_recv() {
@@ -81,7 +82,7 @@ impl Spares {
             let (disk, segment_bytes) = (self.disk.clone(), self.segment_bytes);
             let (put, get) = mpsc::sync_channel(1);
             let work = move || {
-                // Nobody takes it: the writer is gone, and had waited if it could have mattered.
+                // If there is no receiver, the writer has ended and does not need the spare.
                 let _ = put.send(make(&*disk, segment_bytes));
                 made();
             };
@@ -94,7 +95,7 @@ impl Spares {
         Ok(())
     }
 
-    /// Waits for the thread that makes one.
+    /// Waits for the thread that is creating a spare.
     pub(super) fn settle(&mut self) -> Result<(), DiskError> {
         match &self.making {
             Some(making) => {
@@ -111,8 +112,8 @@ impl Spares {
         Ok(())
     }
 
-    /// Keeps the segment that is called `name` as a spare, or gives its space back when there are enough or it has
-    /// another size than those of today.
+    /// Keeps the segment `name` as a spare, or frees it if there are enough spares or its size is not the
+    /// current one.
     pub(super) fn keep_or_remove(&mut self, name: &str) -> Result<(), DiskError> {
         let file = self.disk.open(name)?;
         let is_free = |spare: &String| self.ready.iter().all(|ready| ready.name != *spare);
@@ -132,7 +133,7 @@ fn thread_ended() -> DiskError {
     DiskError::Failed("the thread that makes segments ended".into())
 }
 
-/// A zeroed file. Under another name until it is complete, so that a spare is always whole.
+/// Creates a zeroed file. It has another name until it is finished, so that a spare is always complete.
 fn make(disk: &dyn Disk, segment_bytes: u64) -> Made {
     disk.remove(SPARE_NEW)?;
     let file = disk.create(SPARE_NEW, segment_bytes)?;

@@ -27,15 +27,15 @@ use crate::{
     types::{Entry, LogId, Types, Vote},
 };
 
-/// Bytes of entries in one append request; a single entry may be larger.
+/// Maximum bytes of entries in one append request; a single entry may be larger.
 const APPEND_BYTES_MAX: u64 = 4 << 20;
-/// So many times the bytes that call for a snapshot, and none was taken: something is wrong, and the
-/// entries fill the memory.
+/// A log that reaches this multiple of the snapshot threshold without a snapshot counts as faulty, because
+/// its entries would fill the memory.
 const OVERGROWN_FACTOR: u64 = 8;
-/// What an entry costs beside its command, in memory and on disk, roughly.
+/// Approximate overhead of an entry in addition to its command, in memory and on disk.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-/// Cheap to clone: storage and readers are the same thing.
+/// The Raft log. Cheap to clone; openraft's storage and its readers are clones of one log.
 #[derive(Clone)]
 pub(crate) struct Log {
     memory: Arc<Mutex<Memory>>,
@@ -50,24 +50,25 @@ struct Memory {
     vote: Option<Vote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
-    /// `committed` is not in any record yet.
+    /// `committed` has not been written to the log yet.
     committed_is_new: bool,
     entries: VecDeque<Held>,
-    /// Bytes of all entries ever held in this run.
+    /// Total size of all entries that were held since the log was opened.
     end: u64,
-    /// Index that the last snapshot covers, and bytes behind it that call for the next one.
+    /// The index that the last snapshot covers. The next field is the size after it that triggers the next
+    /// snapshot.
     snapshot: Option<u64>,
     snapshot_bytes: u64,
 }
 
 struct Held {
     entry: Entry,
-    /// Where the entry ends when all are laid end to end.
+    /// The entry's end offset if all entries were laid end to end.
     end: u64,
 }
 
 impl Log {
-    /// Opens the log; says whether an unfinished write was cut.
+    /// Opens the log, and returns whether an unfinished write was cut off.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         segment_bytes: u64,
@@ -119,7 +120,7 @@ impl Log {
         closed.await.ok()
     }
 
-    /// A snapshot is due.
+    /// Whether a snapshot is due.
     pub(crate) fn has_outgrown_snapshot(&self) -> bool {
         self.lock().outgrown()
     }
@@ -130,7 +131,8 @@ impl Log {
         memory.snapshot_bytes > 0 && memory.uncovered() >= OVERGROWN_FACTOR * memory.snapshot_bytes
     }
 
-    /// Whoever takes part has voted for a leader, or follows one: either is a vote on disk.
+    /// Whether the log has a vote. Every node that has participated has one, because following a leader is
+    /// stored as a vote too.
     pub(crate) fn has_vote(&self) -> bool {
         self.lock().vote.is_some()
     }
@@ -149,7 +151,7 @@ impl Log {
         self.lock().last()
     }
 
-    /// Makes `node` the only voter, whoever voted before. In a term of its own, which nobody has voted in.
+    /// Makes `node` the only voter, regardless of earlier voters, in a new term in which nobody has voted.
     pub(crate) async fn go_on_alone(&self, node: NodeId) -> Result<(), io::Error> {
         let records = {
             let mut memory = self.lock();
@@ -172,12 +174,12 @@ impl Log {
         self.grown.clone()
     }
 
-    /// Which entry the last snapshot covers.
+    /// The last entry that the latest snapshot covers.
     pub(crate) fn snapshot(&self) -> Option<u64> {
         self.lock().snapshot
     }
 
-    /// From now on growth is counted behind `index`.
+    /// Records a snapshot. From now on, growth is counted from `index`.
     pub(crate) fn set_snapshot(&self, index: Option<u64>, snapshot_bytes: u64) {
         let mut memory = self.lock();
         memory.snapshot = index;
@@ -187,8 +189,8 @@ impl Log {
         }
     }
 
-    /// The entry up to which the log can be purged when a snapshot covers `covered`, and `keep` bytes
-    /// before that are to stay.
+    /// The entry up to which the log can be purged when a snapshot covers `covered`, and `keep` bytes before
+    /// that must stay.
     pub(crate) fn purge_point(&self, covered: u64, keep: u64) -> Option<u64> {
         let memory = self.lock();
         let limit = memory.end_of(covered)?.checked_sub(keep)?;
@@ -265,13 +267,13 @@ impl Memory {
         self.entries.push_back(Held { entry, end: self.end });
     }
 
-    /// Where the entry at `index` ends; what is not held any more ended before everything held.
+    /// Where the entry at `index` ends. Entries that are no longer held ended before all that are.
     fn end_of(&self, index: u64) -> Option<u64> {
         let at = usize::try_from(index.checked_sub(self.first()?)?).ok()?;
         self.entries.get(at).map(|held| held.end)
     }
 
-    /// Bytes of entries behind the last snapshot.
+    /// Size of the entries after the last snapshot.
     fn uncovered(&self) -> u64 {
         let start = || self.entries.front().map_or(self.end, |held| held.end - entry_bytes(&held.entry));
         self.end - self.snapshot.and_then(|index| self.end_of(index)).unwrap_or_else(start)

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::disk::{Disk, DiskError, DiskFile};
 
-/// A segment that is only kept for its entries.
+/// An older segment that is no longer written to, and is kept only for its entries.
 #[derive(Debug, Clone, Copy)]
 struct Kept {
     sequence: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Opens the log, or begins one. `void_from`: see [`recover`].
+    /// Opens the log, or creates one. For `void_from`, see [`recover`].
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         segment_bytes: u64,
@@ -94,7 +94,7 @@ impl Writer {
         self.next_group
     }
 
-    /// Bytes of records that fit without new space from the disk, at least.
+    /// Minimum number of record bytes that fit without new space from the disk.
     pub(crate) fn reserve(&self) -> u64 {
         let overhead = (GROUP_HEAD_BYTES + ALIGN) as u64;
         let rest = (self.current.size - self.current.end).saturating_sub(overhead);
@@ -110,15 +110,15 @@ impl Writer {
         self.spares.replenish()
     }
 
-    /// The same on a thread of its own, which calls `made` at its end: then ask again. An error is that
-    /// of the attempt that ended.
+    /// Replenishes the spares on a separate thread, which calls `made` when it is done; call this again then.
+    /// An error belongs to the attempt that has ended.
     pub(crate) fn replenish_aside(&mut self, made: impl FnOnce() + Send + 'static) -> Result<(), DiskError> {
         self.spares.replenish_aside(made)
     }
 
-    /// Waits until nothing but this writer's owner touches its files: another may open them then.
+    /// Waits until no background thread touches the writer's files, so that another writer may open them.
     pub(crate) fn settle(&mut self) {
-        // A spare that could not be made is no loss to whoever closes.
+        // A spare that could not be created does not matter when closing.
         let _ = self.spares.settle();
     }
 
@@ -148,7 +148,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Vouches for all groups so far. Not synced unless `sync`: it only tells damage from a torn write.
+    /// Writes a seal, which marks all groups so far as synced. The seal itself is synced only if `sync` is
+    /// set, because it merely distinguishes damage from a torn write.
     pub(crate) fn seal(&mut self, sync: bool) -> Result<(), DiskError> {
         if !self.current.sealed && self.current.end + SEAL_BYTES as u64 <= self.current.size {
             let seal = encode_seal(self.current.salt, self.next_group - 1);
@@ -191,7 +192,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Goes on in the spare segment.
+    /// Continues in the spare segment.
     fn roll(&mut self) -> Result<(), DiskError> {
         let spare = self.spares.take()?;
         let head = SegmentHead {
@@ -215,7 +216,8 @@ impl Writer {
         while self.kept.front().is_some_and(covered) {
             let kept = self.kept.pop_front().expect("the loop looked");
             self.spares.keep_or_remove(&segment_name(kept.sequence))?;
-            // In order: a hole in the sequence would be taken for damage.
+            // Sync each removal in order, because recovery would mistake a gap in the segment sequence for
+            // damage.
             self.disk.sync_dir()?;
         }
         Ok(())

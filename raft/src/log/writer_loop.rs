@@ -15,20 +15,21 @@ use crate::{
     types::Types,
 };
 
-/// Jobs waiting for the writer. A follower's leader has one batch in progress, and a leader's own writes
-/// are bounded by count and bytes; this only has to be larger than what comes in during one sync.
+/// Maximum jobs queued for the writer. A follower's leader has one batch in progress, and a leader's own
+/// writes are bounded by count and bytes; this only has to exceed what arrives during one sync.
 pub(crate) const JOBS_MAX: usize = 1024;
-/// Records of one group, roughly. Larger groups would delay their first member for the last.
+/// Approximate maximum number of records in one group. In a larger group, the first record would wait too
+/// long for the last.
 const GROUP_RECORDS_MAX: usize = 8192;
 
-/// What the disk still takes.
+/// Whether the disk still accepts writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Space {
     /// Bytes that fit without new space from the disk.
     pub(crate) reserve: u64,
     /// Why no spare segment could be made.
     pub(crate) full: Option<DiskError>,
-    /// Why the writer gave up; it must be reopened.
+    /// Why the writer gave up. It must then be reopened.
     pub(crate) failed: Option<DiskError>,
 }
 
@@ -39,13 +40,13 @@ pub(crate) enum Job {
     },
     /// Try again to make a spare segment.
     Replenish,
-    /// Seal, sync, and end; answers with the number of the first group that is not known to be synced.
+    /// Seal, sync, and stop. Responds with the number of the first group that is not known to be synced.
     Close {
         done: oneshot::Sender<u64>,
     },
 }
 
-/// Whom to tell.
+/// The recipient of a job's completion.
 pub(crate) enum Done {
     Flushed(IOFlushed<Types>),
     Reply(oneshot::Sender<Result<(), DiskError>>),
@@ -55,13 +56,13 @@ impl Done {
     fn tell(self, result: Result<(), DiskError>) {
         match self {
             Self::Flushed(callback) => callback.io_completed(result.map_err(io::Error::from)),
-            // Whoever asked may have been cancelled; the records are written all the same.
+            // The caller may have been cancelled; the records are written all the same.
             Self::Reply(reply) => drop(reply.send(result)),
         }
     }
 }
 
-/// Starts the loop where the disk wants it.
+/// Starts the loop on the disk's executor.
 pub(crate) fn spawn(
     writer: Writer,
     place: Executor,
@@ -69,7 +70,7 @@ pub(crate) fn spawn(
     delays: Delays,
 ) -> io::Result<mpsc::Sender<Job>> {
     let (jobs, mut queue) = mpsc::channel(JOBS_MAX);
-    // A spare that is made aside is a thread's; a simulation has none.
+    // Spares are created in the background on a thread, which a simulation does not have.
     let wake = matches!(place, Executor::Thread).then(|| jobs.downgrade());
     let mut log = WriterLoop { writer, space, delays, wake };
     match place {
@@ -104,19 +105,21 @@ struct WriterLoop {
     writer: Writer,
     space: watch::Sender<Space>,
     delays: Delays,
-    /// Where a thread that made a spare reports; none: spares are made in line.
+    /// The channel on which a thread reports a new spare; if `None`, spares are created inline.
     wake: Option<mpsc::WeakSender<Job>>,
 }
 
 impl WriterLoop {
-    /// The spare is made here, so that a start need not wait for it.
+    /// Completes the opening of the log on the writer's loop, so that startup need not wait for the spare
+    /// segment.
     fn finish_start(&mut self) {
-        // Recovery has synced the last group and cleared its seal. Without one, damage to it would pass for a torn write.
+        // Write a new seal, because recovery has cleared the old one. Without a seal, damage to the last
+        // group would be mistaken for a torn write.
         let _ = self.keep_failure(|writer| writer.seal(false));
         self.replenish();
     }
 
-    /// One group: the first job and all that wait behind it.
+    /// Writes one group: the first job and all that are queued behind it.
     fn turn(
         &mut self,
         first: Job,
@@ -126,7 +129,7 @@ impl WriterLoop {
         let mut records = Vec::new();
         let mut waiting = Vec::new();
         let mut closing = None;
-        // A full disk is tried again when the keeper says so, not at every write.
+        // On a full disk, try to create a spare only when `keeper` requests it, not at every write.
         let mut try_spare = self.space.borrow().full.is_none();
         let mut next = Some(first);
         while let Some(job) = next {
@@ -152,7 +155,7 @@ impl WriterLoop {
         }
         if let Some(done) = closing {
             if self.failed().is_none() {
-                // A failure is kept; the answer says what is synced.
+                // A failure is stored; the response reports what is synced.
                 let _ = self.keep_failure(|writer| writer.seal(true));
             }
             self.writer.settle();
@@ -185,7 +188,8 @@ impl WriterLoop {
         self.keep_failure(|writer| writer.commit(records))
     }
 
-    /// After a failed write nothing else may be written: its place in the file is unknown.
+    /// Runs a write, and remembers its failure. Nothing may be written after a failed write, because the file
+    /// position is then unknown.
     fn keep_failure(
         &mut self,
         act: impl FnOnce(&mut Writer) -> Result<(), DiskError>,
@@ -212,7 +216,7 @@ impl WriterLoop {
                         let _ = jobs.blocking_send(Job::Replenish);
                     }
                 });
-                // While another attempt is in progress nothing has changed for the better yet.
+                // While another attempt is in progress, the earlier error still applies.
                 asked.err().or(before.filter(|_| !self.writer.has_spare()))
             }
         };

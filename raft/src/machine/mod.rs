@@ -18,26 +18,25 @@ use std::io;
 
 use crate::error::TooNew;
 
-/// What the log is applied to.
+/// The state machine to which the log is applied.
 pub trait Machine: Send + 'static {
-    /// Applies the command at `index` and answers it. Indices rise but are not consecutive: the log
-    /// also holds entries of Raft's own. On an error the state is as it was.
+    /// Applies the command at `index` and returns its response. Indexes rise but are not consecutive, because
+    /// the log also holds Raft's own entries. On an error the state is unchanged.
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Vec<u8>, TooNew>;
 
-    /// Called after a batch of commands, before any of them is answered, and after a restore: the place to
-    /// publish the new state to readers, once for the batch. Once for the whole log when a start reads it.
+    /// The place to publish the new state to readers. Called once after each batch of commands, before any of
+    /// them is answered; after a restore; and once after the log is replayed at startup.
     fn settle(&mut self) {}
 
     /// The state as it is now; later commands do not change it.
     fn snapshot(&self) -> Box<dyn MachineSnapshot>;
 
-    /// Whether this program knows what is in a snapshot. Asked before it takes the place of the one that is here.
+    /// Checks that this program can read a snapshot. Called before the snapshot replaces the local one.
     fn can_restore(&self, _snapshot: &mut dyn io::Read) -> Result<(), TooNew> {
         Ok(())
     }
 
-    /// Replaces the state by one that [`MachineSnapshot::write`] wrote. On an error the state is as
-    /// it was.
+    /// Replaces the state with one that [`MachineSnapshot::write`] wrote. On an error the state is unchanged.
     fn restore(&mut self, snapshot: &mut dyn io::Read) -> io::Result<()>;
 }
 

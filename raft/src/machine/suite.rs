@@ -4,8 +4,8 @@ use std::io;
 
 use super::{Machine, MachineSnapshot};
 
-/// Runs all checks with machines made by `make` and commands that it understands; more than one, and
-/// such that some change its state.
+/// Runs all checks with machines created by `make`. There must be several `commands` that the machine
+/// understands, some of which change its state.
 pub fn check(make: impl Fn() -> Box<dyn Machine>, commands: &[Vec<u8>]) {
     the_same_commands_give_the_same_answers_and_snapshots(&make, commands);
     a_snapshot_is_not_changed_by_later_commands(&make, commands);
@@ -51,7 +51,7 @@ fn a_restored_machine_goes_on_like_the_original(make: &impl Fn() -> Box<dyn Mach
     feed(&mut *original, first, 1);
     let snapshot = bytes(&*original.snapshot());
     let mut restored = make();
-    // Not empty: what was there before must go.
+    // Restore into a machine that is not empty: its earlier contents must disappear.
     feed(&mut *restored, second, 1);
     restored.restore(&mut snapshot.as_slice()).expect("it was written so");
     assert_eq!(bytes(&*restored.snapshot()), snapshot);

@@ -15,8 +15,8 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use scp_model::NodeId;
 
-/// The largest request or answer: an append batch, or a chunk of a snapshot. A quarter of the codec's
-/// limit, so that a mesh lane can bound its buffers.
+/// Maximum size of a request or response: an append batch, or a chunk of a snapshot. It is a quarter of the
+/// codec's limit, so that a mesh channel can bound its buffers.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// The peer did not answer. Whether it received the request is unknown.
@@ -33,5 +33,5 @@ pub trait Network: Send + Sync + 'static {
     async fn call(&self, peer: NodeId, request: Bytes, timeout: Duration) -> Result<Bytes, Unreachable>;
 }
 
-/// What answers on a node: [`Raft::answer`](crate::Raft::answer), or a test.
+/// A node's request handler: [`Raft::answer`](crate::Raft::answer), or a test.
 pub type Answerer = Arc<dyn Fn(NodeId, Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>> + Send + Sync>;

@@ -11,7 +11,7 @@ use super::{Answerer, Network, REQUEST_BYTES_MAX};
 /// Three nodes that know each other's addresses: 1, 2 and 3. Node 9 exists nowhere.
 pub trait Fixture {
     fn port(&self, node: NodeId) -> Arc<dyn Network>;
-    /// From now on requests to `node` are answered so.
+    /// From now on, `answerer` handles the requests to `node`.
     fn serve(&self, node: NodeId, answerer: Answerer);
 }
 
@@ -20,7 +20,7 @@ const TWO: NodeId = NodeId(2);
 const THREE: NodeId = NodeId(3);
 const NOWHERE: NodeId = NodeId(9);
 
-/// Enough for any single call, and long enough to tell waiting from not waiting.
+/// A timeout that suffices for any single call, and is long enough to distinguish waiting from not waiting.
 const LONG: Duration = Duration::from_secs(20);
 const SHORT: Duration = Duration::from_millis(300);
 

@@ -7,32 +7,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::log::record::{Ballot, Position};
 
-/// What another node remembers, for one that comes back.
+/// What a peer remembers about a node that has restarted, so that the node can tell whether its own log is
+/// outdated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Recollection {
-    /// Whom it voted for last, or follows.
+    /// The node that the responder last voted for, or follows.
     pub(crate) ballot: Option<Ballot>,
-    /// The end of its log; where only the asker votes, the end of what was committed.
+    /// The end of the responder's log or, if only the requester votes, the end of what was committed.
     pub(crate) last: Option<Position>,
-    /// Up to where the asker once confirmed to hold the log.
+    /// The position up to which the requester once acknowledged the log.
     pub(crate) confirmed: Option<Position>,
-    /// Who votes, as of the end of its log.
+    /// The voters as of the end of the responder's log.
     pub(crate) voters: BTreeSet<NodeId>,
-    /// It takes part itself: its own log is no old copy.
+    /// The responder itself participates in consensus, so its own log is not outdated.
     pub(crate) takes_part: bool,
 }
 
-/// Everything that is known when a node comes back.
+/// The evidence from which a restarted node decides whether its log is outdated.
 pub(crate) struct Case<'a> {
     pub(crate) me: NodeId,
-    /// The end of its own log.
+    /// The end of the returning node's own log.
     pub(crate) own: Option<Position>,
-    /// Everyone who was asked, and who of them votes as far as its own log says.
+    /// All nodes that were queried, and those that vote according to this node's own log.
     pub(crate) others: &'a BTreeSet<NodeId>,
     pub(crate) voters: &'a BTreeSet<NodeId>,
-    /// It is known already that its log is an old copy, or may be one.
+    /// The log is already known or suspected to be an outdated copy.
     pub(crate) is_copy: bool,
-    /// Whoever is there has had the time to answer.
+    /// All reachable nodes have had time to respond.
     pub(crate) waited: bool,
     pub(crate) answers: &'a BTreeMap<NodeId, Recollection>,
 }
@@ -41,15 +42,15 @@ pub(crate) struct Case<'a> {
 pub(crate) enum Verdict {
     /// More answers are needed.
     Wait,
-    /// Nothing is missing: it takes part.
+    /// Nothing is missing, so the node participates.
     TakesPart,
-    /// Its log is an old copy. It takes part again when its log has reached `last`, and never votes in a ballot up to
-    /// `ballot`.
+    /// The node's log is outdated. The node participates again when its log has reached `last`, and never
+    /// votes in a ballot up to `ballot`.
     Behind { last: Option<Position>, ballot: Option<Ballot> },
 }
 
 impl Case<'_> {
-    /// What it confirmed to somebody and does not have.
+    /// A log position that this node once acknowledged to a peer, but no longer has.
     pub(crate) fn missing(&self) -> Option<Position> {
         self.answers.values().filter_map(|answer| answer.confirmed).max().filter(|at| Some(*at) > self.own)
     }
@@ -74,8 +75,9 @@ impl Case<'_> {
         }
     }
 
-    /// A majority of the voters answered without counting this node, and the leader that they follow is among them.
-    /// Whatever this node promised and forgot, one of them knows; and nobody else can have anything committed.
+    /// Whether a majority of the voters, not counting this node, responded, including the leader that they
+    /// follow. One of them then knows every vote or acknowledgement that this node has forgotten, and no
+    /// other leader can have committed anything.
     fn is_led_without_us(&self, voters: &BTreeSet<NodeId>) -> bool {
         let sound = |node: &NodeId| self.answers.get(node).filter(|answer| answer.takes_part);
         let answered: Vec<&Recollection> = voters.iter().filter_map(sound).collect();

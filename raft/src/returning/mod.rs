@@ -58,23 +58,24 @@ use crate::{
     wire::{Canvass, Refusal, Request, Response},
 };
 
-/// Up to where each other has confirmed the log.
+/// The file that records up to where each other node has acknowledged the log.
 const CONFIRMED_FILE: &str = "confirmed";
-/// There while this node knows that its log is an old copy.
+/// This file exists while the node knows that its log is outdated.
 const OLD_COPY_FILE: &str = "old-copy";
 const FILE_VERSION: u16 = 1;
 const FILE_BYTES_MAX: usize = 1 << 20;
-/// Between two rounds of questions, and two looks at the own log.
+/// Pause between two rounds of queries, and between two checks of the local log.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same when those who are missing may be away for long.
+/// Pause between rounds of queries when the nodes that have not responded may be away for long.
 const WAIT_PAUSE: Duration = Duration::from_secs(1);
-/// How often a leader notes what was confirmed. A copy that is younger than this may not be told from a node that missed
-/// something, if the leader has restarted too.
+/// How often a leader records what its peers have acknowledged. If the leader has restarted too, a restored
+/// log that is younger than this may look like that of a node that merely missed some entries.
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
-/// So long it is told that somebody came back with an old copy: an administrator who put it back looks by then.
+/// How long a node's return with an outdated log is reported, so that the administrator who restored its disk
+/// sees it.
 const TOLD_FOR: Duration = Duration::from_secs(3600);
 
-/// Whether a node takes part in agreement.
+/// Whether a node participates in consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Asking,
@@ -82,23 +83,24 @@ pub(crate) enum Standing {
     TakesPart,
 }
 
-/// A node that came back with an old copy of its log.
+/// A node that came back with an outdated log, as after a disk restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OldCopy {
     pub node: NodeId,
-    /// Index up to which it has the log, when it was last heard of.
+    /// Index up to which the node had the log when it was last heard from.
     pub has: u64,
-    /// Index up to which it once confirmed to have it; as far as this is known.
+    /// Index up to which the node once acknowledged the log, as far as this is known.
     pub confirmed: Option<u64>,
-    /// It has everything again.
+    /// The node has resynced.
     pub is_level: bool,
 }
 
-/// What outlives a core: the standing of this node, and what it knows of others.
+/// Whether this node participates in consensus, and what it knows of its peers' logs. Survives the
+/// replacement of the `Core`.
 pub(crate) struct Returning {
     disk: Arc<dyn Disk>,
     standing: watch::Sender<Standing>,
-    /// Whoever started this node has still to say that it may speak.
+    /// The code that started this node has yet to allow it to communicate.
     is_held: watch::Sender<bool>,
     memory: Mutex<Memory>,
 }
@@ -116,7 +118,7 @@ impl Returning {
             Ok(file) => {
                 let mut bytes = vec![0; (file.size()? as usize).min(FILE_BYTES_MAX)];
                 file.read_at(0, &mut bytes)?;
-                // It can be made again, and a damaged one must not keep the node from starting.
+                // The file can be recreated, and a damaged one must not keep the node from starting.
                 scp_codec::decode(FILE_VERSION, &bytes, FILE_BYTES_MAX).unwrap_or_default()
             }
             Err(DiskError::NotFound(_)) => BTreeMap::new(),
@@ -148,12 +150,12 @@ impl Returning {
         *self.standing.borrow() == Standing::TakesPart
     }
 
-    /// Whether it listens to a leader, if there is one.
+    /// Whether the node listens to a leader, if there is one.
     pub(crate) fn hears_others(&self) -> bool {
         *self.standing.borrow() != Standing::Asking
     }
 
-    /// Whether a request of another may be answered now.
+    /// Whether a peer's request may be answered now.
     pub(crate) fn admits(&self, request: &Request) -> Result<(), Refusal> {
         let refused = |why: &str| Err(Refusal::Invalid(why.to_owned()));
         match (*self.standing.borrow(), request) {
@@ -171,7 +173,7 @@ impl Returning {
         }
     }
 
-    /// Nodes that came back with an old copy lately, this one too.
+    /// Nodes that recently returned with an old copy, including this one.
     pub(crate) fn old_copies(&self) -> Vec<OldCopy> {
         let mut memory = self.memory();
         memory.old_copies.retain(|_, (copy, at)| !copy.is_level || at.elapsed() < TOLD_FOR);
@@ -190,7 +192,7 @@ impl Returning {
         self.memory().is_copy
     }
 
-    /// As the leader: notes how far the others are. True: there is something new.
+    /// On the leader, records the peers' positions. Returns true if any has changed.
     fn note_confirmed(&self, matched: impl Iterator<Item = (NodeId, LogId)>) -> bool {
         let mut memory = self.memory();
         let mut is_new = false;
@@ -206,7 +208,7 @@ impl Returning {
 }
 
 impl Core {
-    /// Answers a node that comes back, and remembers what that says about it.
+    /// Answers a returning node, and records what its request reveals about it.
     pub(crate) fn recollect(
         &self,
         from: NodeId,
@@ -218,7 +220,7 @@ impl Core {
         let metrics = metrics.borrow_watched();
         let voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
         let only_asker_votes = voters.iter().eq([&from]);
-        // What is committed was confirmed by the only one who votes.
+        // If the requester is the only voter, it has acknowledged everything committed.
         let committed = metrics.local_committed.map(Position::from);
         let last = if only_asker_votes { committed } else { self.log.last().map(Position::from) };
         let live = metrics.replication.as_ref().and_then(|matched| matched.get(&from).copied().flatten());
@@ -236,11 +238,12 @@ impl Core {
         Recollection { ballot, last, confirmed, voters, takes_part: returning.takes_part() }
     }
 
-    /// This node never votes in a ballot up to this one: it may have done so, and forgotten.
+    /// Ensures that this node never votes in a ballot up to this one, because it may already have voted there
+    /// and lost the record.
     async fn promise(&self, me: NodeId, ballot: Ballot, others: &BTreeSet<NodeId>) {
         let ballot = match ballot.candidate == me {
             false => Ballot { won: false, ..ballot },
-            // Its own ballots are over; the next one is given to somebody else.
+            // The ballot was this node's own and is over, so vote for another node in the next term.
             true => match others.first() {
                 Some(other) => Ballot { term: ballot.term + 1, candidate: *other, won: false },
                 None => return,
@@ -248,7 +251,7 @@ impl Core {
         };
         let last_log_id = self.log.last();
         let request = VoteRequest { vote: Vote::from(ballot), last_log_id, leadership_transfer: true };
-        // It ends with openraft; then this node is on its way down.
+        // This fails only when openraft stops, and then this node is shutting down.
         let _ = self.raft.vote(request).await;
     }
 }
@@ -279,7 +282,8 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
     let began = Instant::now();
     let (me, returning) = (inner.parts.config.node, &inner.parts.returning);
     let mut others = BTreeSet::new();
-    // Told with each question once it is known: without it the others would take this node for complete.
+    // The position that this node has lost. Once known, it is sent with each request, or the peers would
+    // assume that this node's log is complete.
     let mut lost = None;
     loop {
         // A failed disk is reopened meanwhile.
@@ -316,7 +320,8 @@ async fn ask_others(inner: &Arc<Inner>) -> BTreeSet<NodeId> {
         if is_short {
             let (has, confirmed) = (own.map_or(0, |at| at.index), case.missing().map(|at| at.index));
             returning.note_old_copy(OldCopy { node: me, has, confirmed, is_level: false });
-            // Not all of them know it by themselves, and each can be asked for the city's status.
+            // Tell the peers, because not all of them can detect the outdated log themselves, and any of them
+            // may serve the city's status.
             if lost.is_none() {
                 lost = confirmed.or(Some(has));
                 self::answers(inner, &others, own, lost).await;
@@ -363,7 +368,7 @@ async fn answers(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Until the log holds everything up to `last` for good.
+/// Waits until the log durably holds everything up to `last`.
 async fn catch_up(inner: &Arc<Inner>, last: Option<Position>) {
     loop {
         let Some(core) = inner.core() else { return };
@@ -404,7 +409,8 @@ async fn report_resynced(inner: &Inner, mut peers: BTreeSet<NodeId>) -> BTreeSet
     peers
 }
 
-/// What was found out once holds after a restart, when fewer may be there to tell.
+/// Records on disk that the log is outdated, because after a restart fewer nodes may be available to confirm
+/// it.
 async fn remember_old_copy(inner: &Inner) {
     let returning = &inner.parts.returning;
     returning.memory().is_copy = true;
@@ -415,7 +421,7 @@ async fn remember_old_copy(inner: &Inner) {
     }
 }
 
-/// Notes, while this node leads, what the others have confirmed.
+/// Records, while this node leads, what the others have acknowledged.
 pub(crate) async fn note_confirmed(inner: Arc<Inner>, mut stop: watch::Receiver<bool>) {
     let mut ends = false;
     while !ends {

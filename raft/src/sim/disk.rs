@@ -18,11 +18,11 @@ const SECTOR_BYTES: u64 = 512;
 /// What power loss does to unsynced writes and names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// All of them are lost.
+    /// All unsynced writes and names are lost.
     All,
-    /// None is: the process died, the machine did not.
+    /// Nothing is lost: the process died, but the machine did not.
     Nothing,
-    /// Each sector of each write, and a suffix of the name changes, by chance.
+    /// Randomly loses sectors of each write, and a suffix of the name changes.
     Torn(u64),
 }
 
@@ -43,11 +43,11 @@ struct State {
     pending_names: Vec<Names>,
     capacity: Option<u64>,
     delay: Duration,
-    /// Writes, syncs and changes of names so far.
+    /// Number of writes, syncs and name changes so far.
     operations: u64,
-    /// The operation that does not return.
+    /// The number of the operation at which the disk crashes.
     crash_at: Option<u64>,
-    /// The write of so many bytes or more that does not return.
+    /// The disk crashes during a write of at least this many bytes.
     crash_in: Option<usize>,
     dead: bool,
     failing_syncs: u32,
@@ -57,13 +57,13 @@ struct State {
 struct Data {
     live: Pages,
     durable: Pages,
-    /// Unsynced writes: where, and what.
+    /// Unsynced writes, each with its offset and data.
     pending: Vec<(u64, Written)>,
 }
 
 #[derive(Clone)]
 enum Written {
-    /// So many zeroes, of a file that was made.
+    /// This many zeroes of a newly created file.
     Zeroes(usize),
     Bytes(Vec<u8>),
 }
@@ -76,7 +76,7 @@ impl Written {
         }
     }
 
-    /// What power loss leaves of it: each sector by chance; of zeroes, those up to a place.
+    /// Applies a power loss to the write: each sector survives at random; of zeroes, a prefix does.
     fn tear(&self, pages: &mut Pages, offset: u64, rng: &mut StdRng) {
         match self {
             Self::Zeroes(length) => {
@@ -111,13 +111,13 @@ impl MemDisk {
         Self::default()
     }
 
-    /// The disk as the machine finds it after power came back. The old one answers only errors.
+    /// The disk as the machine finds it after power returns. The old handle returns only errors.
     pub fn crash(&self, loss: Loss) -> Self {
         self.lock().dead = true;
         self.fork(loss)
     }
 
-    /// What [`Self::crash`] would give, while this disk goes on.
+    /// Returns the disk that [`Self::crash`] would leave, while this disk continues.
     pub fn fork(&self, loss: Loss) -> Self {
         let state = self.lock();
         let mut rng = StdRng::seed_from_u64(match loss {
@@ -160,34 +160,34 @@ impl MemDisk {
         self.lock().delay = delay;
     }
 
-    /// Operations so far.
+    /// Number of operations so far.
     pub fn operations(&self) -> u64 {
         self.lock().operations
     }
 
-    /// The operation after `operation` others fails, and all behind it; what it was to write may or
-    /// may not be there after [`Self::crash`].
+    /// Lets `operation` operations succeed, and fails all later ones. The data of the first failed operation
+    /// may or may not be there after [`Self::crash`].
     pub fn crash_at(&self, operation: u64) {
         self.lock().crash_at = Some(operation);
     }
 
-    /// The same with the next write of so many bytes or more: the longer a write takes, the likelier the power
-    /// goes in the middle of it.
+    /// Crashes during the next write of at least this many bytes: the longer a write takes, the likelier
+    /// power fails in the middle of it.
     pub fn crash_in_write_of(&self, bytes: usize) {
         self.lock().crash_in = Some(bytes);
     }
 
-    /// The operation that did not return has come, or the disk has crashed.
+    /// Whether the crash operation has been reached, or the disk has crashed.
     pub fn is_dead(&self) -> bool {
         self.lock().dead
     }
 
-    /// Bytes that all files may take; none: no limit.
+    /// Sets the total size that all files may have; `None` for no limit.
     pub fn set_capacity(&self, capacity: Option<u64>) {
         self.lock().capacity = capacity;
     }
 
-    /// Bytes that all files take.
+    /// Total size of all files.
     pub fn used(&self) -> u64 {
         used(&self.lock().names)
     }
@@ -197,13 +197,13 @@ impl MemDisk {
         self.stalled.send_replace(stalled);
     }
 
-    /// The next syncs fail, and the writes that they were for never become durable, though they can
-    /// be read until power is lost: as Linux does it.
+    /// Makes the next syncs fail. As on Linux, their writes never become durable, though they can be read
+    /// until power is lost.
     pub fn fail_syncs(&self, count: u32) {
         self.lock().failing_syncs = count;
     }
 
-    /// Rot: flips one bit, on stable storage too.
+    /// Simulates bit rot by flipping one bit, on stable storage too.
     pub fn flip(&self, name: &str, byte: u64, bit: u8) {
         let data = self.lock().names.get(name).cloned().expect("the file is there");
         let mut data = data.lock().expect("no panics");
@@ -253,7 +253,7 @@ impl State {
         if self.dead { Err(DiskError::Failed("the power is off".into())) } else { Ok(()) }
     }
 
-    /// Counts an operation; an error: this is the one that does not return.
+    /// Counts an operation. Returns an error if it is the one at which the disk crashes.
     fn count(&mut self) -> Result<(), DiskError> {
         self.operations += 1;
         if self.crash_at.is_some_and(|at| self.operations > at) {
@@ -340,7 +340,7 @@ impl Disk for MemDisk {
                 if !delay.is_zero() {
                     tokio::time::sleep(delay).await;
                 }
-                // An error: the disk is gone, and says so itself.
+                // An error means that the disk is gone, which it reports itself.
                 let _ = stalled.wait_for(|stalled| !*stalled).await;
             })
         }))

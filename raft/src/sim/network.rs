@@ -11,7 +11,7 @@ use scp_model::NodeId;
 
 use crate::{Network, Raft, Unreachable, network::Answerer};
 
-/// Joins nodes. Cheap to clone.
+/// Connects nodes. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Switch {
     state: Arc<Mutex<State>>,
@@ -20,7 +20,7 @@ pub struct Switch {
 #[derive(Default)]
 struct State {
     nodes: BTreeMap<NodeId, Answerer>,
-    /// How often a node was unplugged: ports made before that are dead.
+    /// How often each node was unplugged. Ports created before that are dead.
     lives: BTreeMap<NodeId, u64>,
     cut: BTreeSet<(NodeId, NodeId)>,
     latency: Duration,
@@ -46,24 +46,24 @@ impl Switch {
         );
     }
 
-    /// The same for anything that answers.
+    /// Makes any request handler reachable as a node.
     pub fn plug_answerer(&self, node: NodeId, answerer: Answerer) {
         self.lock().nodes.insert(node, answerer);
     }
 
-    /// Calls to it fail at once, and calls from what still runs of it never arrive.
+    /// Calls to the node fail immediately, and calls from its remaining tasks never arrive.
     pub fn unplug(&self, node: NodeId) {
         let mut state = self.lock();
         *state.lives.entry(node).or_default() += 1;
         state.nodes.remove(&node);
     }
 
-    /// What `from` sends to `to` is lost without a word.
+    /// Silently drops everything that `from` sends to `to`.
     pub fn cut(&self, from: NodeId, to: NodeId) {
         self.lock().cut.insert((from, to));
     }
 
-    /// Cuts both ways between `node` and all others.
+    /// Cuts both directions between `node` and all others.
     pub fn isolate(&self, node: NodeId) {
         let mut state = self.lock();
         let others: Vec<NodeId> = state.nodes.keys().copied().filter(|&other| other != node).collect();
@@ -73,12 +73,12 @@ impl Switch {
         }
     }
 
-    /// All links work again.
+    /// Restores all links.
     pub fn heal(&self) {
         self.lock().cut.clear();
     }
 
-    /// Every request and every answer takes so long.
+    /// Sets the latency of every request and every response.
     pub fn set_latency(&self, latency: Duration) {
         self.lock().latency = latency;
     }
@@ -130,7 +130,7 @@ impl Network for Port {
         };
         let (switch, node) = (self.switch.clone(), self.node);
         let lost = std::future::pending::<Bytes>();
-        // A task of its own: what arrived is answered even when the caller gives up.
+        // Use a separate task, so that a delivered request is handled even if the caller gives up.
         let answer = tokio::spawn(async move {
             tokio::time::sleep(latency).await;
             if !switch.passes(node, peer) {

@@ -14,7 +14,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Nothing but zeroes.
+    /// Creates pages that contain only zeroes.
     pub(super) fn zeroed(length: usize) -> Self {
         Self { length, pages: vec![None; length.div_ceil(PAGE_BYTES)] }
     }
@@ -23,7 +23,7 @@ impl Pages {
         self.length
     }
 
-    /// Zeroes up to `length`, if it was shorter.
+    /// Pads with zeroes up to `length`, if shorter.
     pub(super) fn grow(&mut self, length: usize) {
         if length > self.length {
             self.length = length;
@@ -41,7 +41,7 @@ impl Pages {
         }
     }
 
-    /// Reads; false: beyond the end.
+    /// Reads, and returns false if the range is beyond the end.
     pub(super) fn get(&self, offset: usize, into: &mut [u8]) -> bool {
         if offset + into.len() > self.length {
             return false;
@@ -60,7 +60,7 @@ impl Pages {
 /// The part of a stretch of bytes that lies in one page.
 struct Piece {
     page: usize,
-    /// Where in the page, and where in the stretch.
+    /// The offsets within the page and within the stretch.
     within: usize,
     at: usize,
     length: usize,

@@ -49,7 +49,8 @@ pub(super) async fn show(os: Os, Ids(id, volume): Ids) -> Reply {
 struct NewAttachment {
     #[serde(rename = "volumeId")]
     volume: String,
-    /// Nova defines it as a hint. The response has the name that the guest uses.
+    /// The requested device name, which Nova defines as only a hint. The response has the name that the guest
+    /// uses.
     device: Option<String>,
 }
 

@@ -9,7 +9,8 @@ use crate::{
     volume::{self, NewVolume, Source},
 };
 
-/// The property of an image that was taken from a server with a boot volume: its mappings, as JSON.
+/// Image property that holds the block device mappings, as JSON, if the image was taken from a server with a
+/// boot volume.
 pub(super) const IMAGE_PROPERTY: &str = "block_device_mapping";
 
 #[derive(Deserialize)]
@@ -25,7 +26,8 @@ pub(super) struct Mapping {
     delete_on_termination: Option<bool>,
     #[serde(default, deserialize_with = "input::number")]
     volume_size: Option<u32>,
-    /// Nova defines it as a hint. The server's attachments have the names that the guest uses.
+    /// The requested device name, which Nova defines as only a hint. The server's attachments have the names
+    /// that the guest uses.
     #[serde(rename = "device_name")]
     _device_name: Option<String>,
     device_type: Option<String>,
@@ -74,8 +76,8 @@ pub(super) fn invalid(fault: Fault) -> Fault {
     fault.with_status(400)
 }
 
-/// The snapshots that an image of the project names. Another project's image boots from its own data: its owner must not choose
-/// which of this project's data the server gets.
+/// Returns the volume snapshots that one of the project's own images refers to. Another project's image boots
+/// only from its own data, because its owner must not choose which of this project's data the server gets.
 fn mappings_of(os: &Os, image: &Image) -> Result<Vec<Mapping>> {
     let text = os.state.annotations(Subject::Image(image.id)).metadata.get(IMAGE_PROPERTY);
     let Some(text) = text.filter(|_| image.project == os.project) else { return Ok(Vec::new()) };
@@ -206,7 +208,8 @@ impl Disks {
         self.boot.iter().chain(&self.others).any(|device| matches!(device.contents, Contents::New { .. }))
     }
 
-    /// The boot volume and the others. Volumes that are created for them are added to `created`, also when it fails.
+    /// Returns the boot volume and the other volumes, creating them where needed. New volumes are added to
+    /// `created`, even if this fails.
     pub(super) async fn provide(
         &self,
         os: &mut Os,

@@ -63,7 +63,7 @@ struct NewServer {
     /// No password is generated, so none is returned.
     #[serde(rename = "adminPass")]
     admin_password: Option<String>,
-    /// Clients send these as empty lists.
+    /// Accepted because clients send these fields as empty lists.
     #[serde(default)]
     personality: Vec<Value>,
     #[serde(default)]
@@ -239,7 +239,7 @@ impl Plan {
 
     async fn create_rest(&self, os: &mut Os, created: &mut Vec<Subject>) -> Result<()> {
         let done = vms(created);
-        // An earlier attempt may have been rolling back.
+        // Fail if a server is gone or being deleted: an earlier attempt may have been rolling back.
         if done.iter().any(|id| os.state.compute.vms.get(id).is_none_or(|vm| vm.is_deleting())) {
             return Err(Fault::conflict("A server of the request was deleted before all were created."));
         }

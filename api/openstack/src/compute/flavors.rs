@@ -59,7 +59,7 @@ fn listed(os: &Os, mut query: Query, view: fn(&Os, &Flavor) -> Value) -> Reply {
     };
     let mut flavors: Vec<&Flavor> =
         os.state.compute.flavors.values().filter(|it| is_public && fits(it)).collect();
-    // A page reverses this order: the smallest comes first.
+    // Sort largest first. Paging reverses the order, so clients see the smallest first.
     flavors.sort_by_key(|flavor| std::cmp::Reverse((flavor.resources.memory_mib, flavor.id)));
     let field = |flavor: &&Flavor, key: &str| match key {
         "name" => json!(os.state.display_name(Subject::Flavor(flavor.id))),

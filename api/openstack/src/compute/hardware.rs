@@ -25,7 +25,7 @@ pub(super) fn from_properties(state: &State, body: &mut VmCreate) {
     let is_iso = image.is_some_and(|image| image.content.format == ImageFormat::Iso);
     let has_secure_boot = has("os_secure_boot", "required") || (is_uefi && has("os_secure_boot", "optional"));
     body.hardware = HardwareChange {
-        // A disk's image has its firmware already.
+        // Set the firmware only for an ISO image or none: a disk image already records its own.
         firmware: (is_uefi && (is_iso || image.is_none())).then_some(Firmware::Uefi),
         disk_bus: has("hw_disk_bus", "sata").then_some(DiskBus::Sata),
         nic_model: has("hw_vif_model", "e1000e").then_some(NicModel::E1000e),

@@ -136,7 +136,8 @@ pub(super) async fn back_up(os: &mut Os, vm: &Vm, body: NewBackup) -> Reply {
     start(os, vm, &body.name, Steps::Backup(copies, rotation)).await
 }
 
-/// Nothing is deleted unless the new backup is complete, and only complete ones count.
+/// Deletes the oldest backups of the same series beyond `kept`. Nothing is deleted unless the new backup is
+/// complete, and only complete backups count.
 pub(crate) async fn rotate_backups(os: &mut Os, new: ImageId, kept: usize) -> Result<()> {
     let series = |image: &Image| {
         let metadata = &os.state.annotations(Subject::Image(image.id)).metadata;
@@ -160,9 +161,9 @@ async fn start(os: &mut Os, vm: &Vm, name: &str, steps: Steps) -> Reply {
     Ok(response)
 }
 
-/// Plans the copies for a server's image. The image of a server with a boot volume also names a snapshot of
-/// each of its volumes, from which the volumes of a new server are created. The image is the last copy, and
-/// has the requirements of the disk's own image.
+/// Plans the copies for a server's image. For a server with a boot volume, the image also refers to a
+/// snapshot of each volume, from which a new server's volumes are created. The image is the last copy, and
+/// inherits the requirements of the disk's original image.
 fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Result<Vec<VolumeCopy>> {
     super::check_name(name)?;
     metadata::check(&properties)?;
@@ -200,7 +201,8 @@ pub(super) fn is_not_being_saved(os: &Os, vm: &Vm, action: &str) -> Result<()> {
     Ok(())
 }
 
-/// The mappings as JSON. The volumes are taken one after another, not at one instant.
+/// Plans a snapshot of each volume, and returns the block device mappings as JSON. The snapshots are taken
+/// one after another, not at one instant.
 fn plan_snapshots(os: &Os, vm: &Vm, new: &image::NewImage, copies: &mut Vec<VolumeCopy>) -> Result<String> {
     let mut mappings = Vec::new();
     for (id, number) in view::attached_volumes(&os.state, vm).zip(1_u128..) {

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::{Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex, ok, time};
 
-/// The key as it was uploaded, if the platform has normalised it. Terraform compares the two.
+/// Attribute that keeps the key as it was uploaded, if the platform has normalised it, because Terraform
+/// compares the text.
 const UPLOADED: &str = "public_key";
 
 fn own(os: &Os) -> impl Iterator<Item = &Keypair> {
@@ -52,7 +53,7 @@ pub(super) async fn show(os: Os, Id(name): Id) -> Reply {
     let keypair = find(&os, &name)?;
     let mut view = view(&os, keypair);
     for (key, value) in [
-        // Nova shows the number of a database row.
+        // Nova shows a database row number here, so derive a number from the id.
         ("id", json!(keypair.id.0.as_u128() as u32 >> 1)),
         ("user_id", json!(os.creator(Subject::Keypair(keypair.id)))),
         ("created_at", json!(time::micros(keypair.created_at))),

@@ -192,7 +192,8 @@ fn own<'a, T: Of>(os: &'a Os, project: ProjectId, noun: &str, id: &str) -> Resul
     if found.0.project == Some(project) { Ok(found) } else { Err(Fault::not_found(noun, id)) }
 }
 
-/// Waits until a running guest has its new set of devices, for as long as the request may. A slower guest gets them later.
+/// Waits until a running guest has its new set of devices, or the request is near its time limit. A slower
+/// guest gets them later.
 async fn wait_for_guest(os: &mut Os, id: VmId) -> Result<()> {
     let is_behind =
         |vm: &Vm| vm.status.phase == VmPhase::Running && vm.status.observed_generation < vm.generation;

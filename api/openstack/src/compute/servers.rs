@@ -41,7 +41,8 @@ struct Filter {
 
 fn pattern(query: &mut Query, key: &str) -> Result<Option<Regex>> {
     let compile = |text: String| {
-        // A client that looks a server up by its name sends that name, which need not be a valid expression.
+        // Also match the text literally: a client that looks a server up by name sends that name, which need
+        // not be a valid expression.
         let build = |text: &str| RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
         let literal = regex::escape(&text);
         let either =

@@ -35,7 +35,7 @@ impl Status {
             return Self::of_task(task);
         }
         match phase {
-            // Terraform expects one of these two until the server is gone.
+            // Terraform expects `SHUTOFF` or `ACTIVE` until the server is gone.
             VmPhase::Deleting => (if is_stopped { SHUTOFF } else { ACTIVE }).during("deleting"),
             _ if is_unreachable && !is_stopped => settled("UNKNOWN", "active"),
             VmPhase::Crashed if !is_stopped => settled("ERROR", "error"),

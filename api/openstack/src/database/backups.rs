@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::{catalog, change, find_own, reply_with_list, timestamp};
 use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, accepted, empty, hex, input, ok};
 
-/// Precedes a backup's id in the name of its attribute.
+/// Prefix of the attribute that records a backup; the backup's id follows it.
 const PREFIX: &str = "backup:";
 /// How far back point-in-time recovery reaches.
 const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -127,7 +127,8 @@ struct BackupBody {
     incremental: Option<bool>,
 }
 
-/// Also starts a full backup, unless the request is incremental: the log is archived anyway.
+/// Creates a backup. Starts a full backup unless the request is incremental, which needs no work, since the
+/// log is archived anyway.
 async fn create(mut os: Os, body: Envelope) -> Reply {
     let BackupBody { name, instance: text, description, incremental } = body.open("backup")?;
     description.iter().chain([&name]).try_for_each(|text| input::check_length("backup", text))?;
@@ -149,7 +150,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     annotations.attributes.extend(expired.map(|it| (format!("{PREFIX}{}", it.id), None)));
     let backup_after = (incremental != Some(true)).then(|| backup.at.into());
     change(&mut os, &text, &v1::DatabaseChange { backup_after, ..Default::default() }, annotations).await?;
-    // MariaDB restores whole seconds, and the backup must not contain what the client does next.
+    // Wait, because MariaDB restores only to whole seconds, and the backup must not contain what the client
+    // does next.
     if super::find(&os, &text)?.1.engine == Engine::Mysql {
         tokio::time::sleep(Duration::from_millis(1000 - backup.at.0 % 1000)).await;
     }

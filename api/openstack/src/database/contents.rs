@@ -51,7 +51,7 @@ pub(super) fn finished(spec: Option<Spec>, invalid: Invalid) -> Result<Database>
     Ok(Database::of(&valid(spec)).expect("a database stays a database").clone())
 }
 
-/// The database after a change of `/v1`.
+/// Returns the database as it would be after a `/v1` change.
 fn changed(os: &Os, database: &Database, change: &v1::DatabaseChange) -> Result<Database> {
     let mut invalid = Invalid::default();
     let spec = database.changed(&Look { state: &os.state, project: Some(os.project) }, change, &mut invalid);
@@ -111,7 +111,8 @@ fn with_password(os: &Os, database: &Database, user: &NewUser) -> Result<Databas
     changed(os, database, &v1::DatabaseChange { user: Some(user), ..Default::default() })
 }
 
-/// Refuses a user who is to have fewer databases than the instance has.
+/// Refuses a request for a user with access to only some of the instance's databases, because every user can
+/// access all of them.
 fn has_all(database: &Database, named: &[NewDatabase]) -> Result<()> {
     all_exist(database, named)?;
     if database.schemas.iter().all(|name| named.iter().any(|it| it.name == name.as_str())) {

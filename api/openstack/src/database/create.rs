@@ -106,7 +106,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         memory_mib: Some(flavor.resources.memory_mib),
         storage_mib: body.volume.map(Size::mib).transpose()?.flatten(),
         network: network.map(|id| id.to_string()),
-        // Password of the user that `/v1` adds, and that is removed again.
+        // A throwaway password for the user that `/v1` adds, which is removed again.
         password: Uuid::new_v4().to_string(),
         from: backup.as_ref().map(|backup| backup.instance.to_string()),
         at: backup.as_ref().map(|backup| backup.at.into()),

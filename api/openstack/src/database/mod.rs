@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex, input, ok, time};
 
-/// Attribute with the flavor that was requested last, since several may have the instance's size.
+/// Attribute that records the last requested flavor, because several flavors may match the instance's size.
 const FLAVOR: &str = "flavor";
 
 pub(super) fn routes() -> Router<Cloud> {
@@ -162,7 +162,7 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 struct Size {
     #[serde(default, deserialize_with = "input::number")]
     size: Option<u32>,
-    /// Clients send it as null.
+    /// Accepted because clients send it as null.
     #[serde(rename = "type")]
     volume_type: Option<String>,
 }
@@ -207,7 +207,7 @@ async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let (resource, _) = find_own(&os, &id)?;
-    // Trove's users expect backups to outlive their instance.
+    // Refuse while backups exist, because Trove's users expect backups to outlive their instance.
     if let Some(backup) = backups::of(&os, resource).next() {
         let why =
             format!("Instance {id} has backups, which cannot be restored without it. Delete them first");

@@ -87,7 +87,7 @@ enum RequestedScope {
 struct Login<'a> {
     user: &'a User,
     claims: Claims,
-    /// Includes the scope that applies if the request names none.
+    /// The token's details, including the scope to use if the request names none.
     scoped: Scoped,
     /// Whether another scope is refused.
     is_confined: bool,
@@ -183,7 +183,8 @@ async fn with_password<'a>(
     Ok(Login { user, claims, scoped, is_confined: false })
 }
 
-/// Authenticates with an existing token. The new token has the old one's ID and expiry, so it ends with it.
+/// Authenticates with an existing token. The new token gets the old one's ID and expiry, so both end
+/// together.
 fn with_token<'a>(server: &Server, state: &'a State, text: &str) -> Result<Login<'a>> {
     let (token, scoped, identity) = tokens::verified(server, state, text)?;
     let user = state.tenancy.users.get(&token.user).expect("a verified token has a user");

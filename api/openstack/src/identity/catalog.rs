@@ -48,7 +48,8 @@ fn expanded(url: &str, user: UserId, project: Option<ProjectId>) -> Option<Strin
     (!url.contains("%(")).then_some(url)
 }
 
-/// A token's catalog. Without a project, Keystone is the only one of the platform's services that accepts the token.
+/// Builds a token's service catalog. Without a project, Keystone is the only platform service that accepts
+/// the token.
 pub(super) fn of(state: &State, origin: &str, user: UserId, project: Option<ProjectId>) -> Value {
     let usable = SERVICES.iter().enumerate().take(if project.is_some() { SERVICES.len() } else { 1 });
     let own = usable.map(|(at, (kind, name, path))| {

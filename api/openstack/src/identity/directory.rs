@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{catalog, check_name, check_no_options, domains, finish_lookup, links, roles::Role, s3};
 use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, created, empty, hex, input, merged, ok};
 
-/// Limit on retries. Of concurrent changes to one entry, at least one succeeds in each round.
+/// Maximum attempts. When changes to one entry race, at least one succeeds in each round.
 const ATTEMPTS_MAX: usize = 16;
 
 type Fields = Map<String, Value>;
@@ -86,7 +86,8 @@ pub(super) async fn store(
     }
 }
 
-/// The entry with its blob decrypted. On a locked server the blob stays sealed, so that an update keeps it.
+/// Returns the entry with its blob decrypted. A server without the city's secret leaves it encrypted, so that
+/// an update preserves it.
 pub(super) fn opened(os: &Os, entry: &Entry) -> Entry {
     let Entry::Credential(credential) = entry else { return entry.clone() };
     os.opened(scp_model::secret::key_of_user(credential.user_id), entry).unwrap_or_else(|_| entry.clone())

@@ -65,7 +65,8 @@ pub(super) fn joined(state: &State, id: Option<&str>, change: AnnotationChange) 
     }
 }
 
-/// Only a domain without users and projects can be disabled: `/v1` has no domains, so their access would continue.
+/// Refuses to disable a domain that has users or projects: `/v1` has no domains, so their access would
+/// continue.
 pub(super) fn check(state: &State, id: &str, domain: &Domain) -> Result<()> {
     check_name("domain", &domain.name, [DEFAULT_NAME].into_iter())?;
     let users = state.tenancy.users.keys().copied().map(Subject::User);

@@ -77,7 +77,8 @@ fn token_project(os: &Os) -> Option<ProjectId> {
     Some(os.project).filter(|project| !project.0.is_nil())
 }
 
-/// Clients repeat the domain when they look up one object.
+/// Finishes the query of a lookup of one object. Clients also send `domain_id`, which must match the
+/// object's.
 fn finish_lookup(mut query: Query, view: &Value) -> Result<()> {
     if query.take("domain_id").is_some_and(|domain| view["domain_id"] != domain) {
         return Err(Fault::new(404, "The object is not in this domain."));

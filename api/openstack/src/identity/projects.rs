@@ -62,7 +62,7 @@ fn view(os: &Os, project: &Project) -> Value {
     })
 }
 
-/// As in Keystone, only those who may read all projects learn whether one exists.
+/// Finds a project. As in Keystone, only callers who may read all projects learn whether one exists.
 pub(super) fn find<'a>(os: &'a Os, id: &str) -> Result<&'a Project> {
     let project = id.parse().ok().and_then(|id: ProjectId| os.state.tenancy.projects.get(&id));
     let visible = project.filter(|project| os.allowed(Action::ProjectRead, Scope::Project(project.id)));

@@ -66,8 +66,8 @@ impl Signed {
     }
 }
 
-/// The expiry of an OpenID user's credential. Only its ID records the time of its creation. `None` if the ID
-/// contains no time.
+/// When an OpenID user's credential expires. Its creation time is recorded only in its ID, so this returns
+/// `None` if the ID contains no time.
 fn oidc_expiry(id: &str) -> Option<Timestamp> {
     let (created_s, _) = Uuid::parse_str(id).ok()?.get_timestamp()?.to_unix();
     Some(Timestamp(created_s.saturating_add(OIDC_LIFETIME_S_MAX).saturating_mul(1000)))

@@ -98,7 +98,8 @@ pub(super) fn verified(server: &Server, state: &State, text: &str) -> Result<(Cl
     Ok((claims, scoped, identity))
 }
 
-/// The token that a request is about. Another user's needs `action` on that user.
+/// Returns the token that a request is about. If it belongs to another user, the caller needs `action` on
+/// that user.
 fn subject<'a>(
     os: &Os,
     headers: &'a HeaderMap,
@@ -119,8 +120,8 @@ pub(super) async fn validate(os: Os, query: Query, headers: HeaderMap) -> Reply 
     with_token(StatusCode::OK, text, &view(&os.state, &claims, scoped, &identity, catalog))
 }
 
-/// Checks that another logout can be recorded. A full record of logouts ends all logins of its user, and an
-/// API token, which may be read-only, must not cause that.
+/// Checks that another logout can be recorded. When a user's list of logouts overflows, all of their logins
+/// end, and an API token, which may be read-only, must not cause that.
 fn check_room_for_logout(os: &Os, claims: &Claims) -> Result<()> {
     let ended =
         os.state.tenancy.users.get(&claims.user).into_iter().flat_map(|it| it.ended_sessions.values());
@@ -142,7 +143,8 @@ pub(super) async fn revoke(mut os: Os, headers: HeaderMap) -> Reply {
         check_room_for_logout(&os, &claims)?;
     }
     let end = EndSession { user: claims.user, session: SessionId(claims.id), expires_at: claims.expires_at };
-    // The state accepts no change to a user from an API token that is limited to a project.
+    // Act as the user, because the state accepts no change to a user from an API token that is limited to a
+    // project.
     let actor = match os.actor() {
         Actor::Program { user, address, .. } => Actor::User(user, address),
         actor => actor,

@@ -111,7 +111,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: UserBody = body.open("user")?;
     let annotations = domains::joined(&os.state, body.domain_id.as_deref(), body.annotations(&os)?)?;
     let name = body.name.unwrap_or_default();
-    // A user without a password cannot log in until one is set.
+    // Without a password, use a random one, so that the user cannot log in until one is set.
     let password = body.password.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>()));
     let id = os
         .create(NameScope::Users, &name, |os, free| {
@@ -140,7 +140,8 @@ pub(super) async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     if let Some(password) = body.password {
         os.run(V1::put(format!("/v1/users/{user}/password"), &json!({ "password": password }))).await?;
     }
-    // As in Keystone, tokens and application credentials do not return when the user is enabled again.
+    // Revoke on disabling: as in Keystone, tokens and application credentials do not return when the user is
+    // enabled again.
     let change = json!({ "enabled": body.enabled, "revoke_tokens": body.enabled == Some(false) });
     let change = V1::patch(format!("/v1/users/{user}"), &change);
     os.run(change.annotations(annotations)).await?;

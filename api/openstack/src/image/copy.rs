@@ -34,7 +34,8 @@ use crate::{
 
 /// Maximum wait for a replica. It is less than a client's timeout of a minute.
 const REPLICA_WAIT_MAX: Duration = Duration::from_secs(40);
-/// Maximum wait after a takeover. The lost runner may also have served the volume, or still have it open.
+/// Maximum wait after this node has taken over an operation. The lost node may also have served the volume,
+/// or still have it open.
 const TAKEOVER_WAIT_MAX: Duration = Duration::from_secs(240);
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
@@ -54,7 +55,7 @@ pub(crate) struct VolumeCopy {
     volume: ResourceId,
     pub(crate) image: NewImage,
     layout: Layout,
-    /// The claim on the image, which all attempts share. The operation's epoch fences them.
+    /// The claim on the image, which all attempts share. The operation's epoch stops outdated attempts.
     claim: Pending,
 }
 
@@ -101,7 +102,7 @@ impl VolumeCopy {
     /// has to be read.
     async fn read(&self, os: &Os, run: &Run) -> Result<Data> {
         if self.is_resumed(run) {
-            // An earlier attempt may have stored the data of another instant.
+            // Discard what an earlier attempt stored, because it may be the data of another point in time.
             os.cluster().discard_image(self.image.id).await.map_err(Problem::from)?;
         }
         if let Layout::Like(other) = self.layout {
@@ -133,7 +134,8 @@ impl VolumeCopy {
         Ok(Data { bytes: run.counted(bytes), format })
     }
 
-    /// Waits a while for an earlier copy, and for a replica that is still being created: a new volume is `available` at once.
+    /// Reads the volume from a replica. Waits a while if an earlier copy is using it, or if it is still being
+    /// created: a new volume is reported as `available` immediately.
     async fn read_replica(&self, os: &Os, run: &Run) -> Result<ByteStream> {
         let may_appear = self.is_resumed(run) || is_untouched(os, self.volume);
         let deadline =
@@ -171,7 +173,7 @@ pub(crate) struct Copying<'a> {
 
 impl<'a> Copying<'a> {
     pub(crate) async fn begin(os: &mut Os, run: &Run, copies: &'a [VolumeCopy]) -> Result<Self> {
-        // A copy that was accepted is not refused after a takeover.
+        // A resumed copy was already accepted, so do not refuse it for lack of an upload slot.
         let is_resumed = copies.iter().any(|it| it.is_resumed(run));
         let place = if is_resumed { upload_place(os).ok() } else { Some(upload_place(os)?) };
         let mut opened = Vec::new();

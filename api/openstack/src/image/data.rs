@@ -63,7 +63,8 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
     os.may(Action::ImageManage, Scope::Project(project))?;
     os.may(action_for(visibility), Scope::Project(project))?;
     let command = |os: &Os, name: Name| {
-        // A copy that inherits a class was checked with its volume.
+        // Skip the residency check for a copy that inherits its volume's data class, because the volume was
+        // already checked.
         let inherits = |it: &ImageChange| matches!(it, ImageChange::ClassOf(volume) if os.state.class_of_copy(*volume).is_some());
         if pending != Pending::Queued && !changes.iter().any(inherits) {
             may_be_here(os, &About { id, project, name: name.clone(), visibility })?;
@@ -81,7 +82,8 @@ pub(super) async fn register(os: &mut Os, new: NewImage, pending: Pending) -> Re
     os.commit_new(NameScope::Images(project), annotations, command).await
 }
 
-/// Whether the operation that claimed an image has ended. Without one: whether the claim's node is down, or has restarted since.
+/// Whether an image's upload or copy was abandoned: its operation has ended or, if it has none, the node that
+/// claimed it is down or has restarted since.
 pub(super) fn is_abandoned(os: &Os, id: ImageId, node: NodeId, since: Timestamp) -> bool {
     let mut operations = os.state.operations.all();
     if let Some(own) = operations.find(|it| it.may_store(id) && it.ended_at.is_none_or(|at| since <= at)) {
@@ -118,9 +120,10 @@ struct Hashes {
 pub(super) struct Transfer {
     id: ImageId,
     claim: Pending,
-    /// Hashes of an upload. An upload can be repeated after a failure; a copy cannot.
+    /// The hashes of an upload; `None` for a copy of a volume. An upload can be repeated after a failure, but
+    /// a copy cannot.
     hashes: Option<Arc<Mutex<Hashes>>>,
-    /// The stored file is not the uploaded one, so the hashes do not describe it.
+    /// Whether the upload was converted, in which case the hashes do not describe the stored file.
     is_converted: bool,
 }
 
@@ -242,7 +245,7 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
             "Image {id} is deactivated, so its data cannot be downloaded."
         )));
     }
-    // As in `/v1`: the image may be a copy of a volume, which readers may not see.
+    // As in `/v1`, readers may not download a private image, because it may be a copy of a volume.
     if image.visibility == Visibility::Private {
         let through = if image.is_open_to(os.project) { os.project } else { image.project };
         os.may(Action::ImageManage, Scope::Project(through))?;

@@ -15,7 +15,7 @@ const VHD_FOOTER_BYTES: usize = 512;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Declared {
     pub(super) name: &'static str,
-    /// The file has one of these at `mark_at`.
+    /// Magic numbers. The file must have one of them at offset `mark_at`.
     marks: &'static [&'static [u8]],
     mark_at: usize,
     pub(super) stored: ImageFormat,
@@ -42,9 +42,9 @@ pub(super) const FORMATS: [Declared; 7] = [
         stored: ImageFormat::Iso,
         is_converted: false,
     },
-    // The store explains why it refuses the second and the third.
+    // Let the second and third variants through, so that the image store can explain why it refuses them.
     converted("vmdk", 0, &[b"KDMV", b"COWD", b"# Disk"]),
-    // A fixed one has its mark only at the end.
+    // A fixed VHD has its magic number only at the end.
     converted("vhd", 0, &[]),
     converted("vhdx", 0, &[b"vhdxfile"]),
     converted("vdi", 64, &[b"\x7f\x10\xda\xbe"]),

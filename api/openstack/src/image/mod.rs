@@ -60,8 +60,8 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/metadefs/namespaces", get(namespaces))
 }
 
-/// Returns an empty list, because no metadata definition can be created. Horizon's forms for images and
-/// metadata request it.
+/// Returns an empty list, because no metadata definition can be created. The route exists because Horizon's
+/// forms for images and metadata request it.
 async fn namespaces(_: Os) -> Reply {
     ok(&json!({ "namespaces": [] }))
 }
@@ -254,7 +254,7 @@ async fn act(mut os: Os, Ids(id, action): Ids) -> Reply {
     empty(StatusCode::NO_CONTENT)
 }
 
-/// Returns an empty list, because tasks belong to imports.
+/// Returns an empty list, because only image imports have tasks.
 async fn tasks(os: Os, Id(id): Id) -> Reply {
     find(&os, &id)?;
     ok(&json!({ "tasks": [] }))

@@ -43,7 +43,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .merge(monitor::routes())
 }
 
-/// The fields that have one value only.
+/// The fields that support only one value, with that value.
 fn fixed() -> Value {
     json!({
         "admin_state_up": true,
@@ -60,7 +60,8 @@ fn find<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
     os.resource("Load balancer", id).map(|(resource, spec)| Balancer { os, resource, spec })
 }
 
-/// A load balancer of Octavia.
+/// Finds an Octavia load balancer, which is represented by the first of the platform's load balancers that
+/// make it up.
 fn find_first<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
     Some(find(os, id)?).filter(|it| it.is_first()).ok_or_else(|| Fault::not_found("Load balancer", id))
 }
@@ -163,7 +164,8 @@ impl NewBalancer {
                 return Err(Fault::bad_request("A load balancer needs vip_subnet_id or vip_network_id."));
             }
         };
-        // Only a VIP port gets its address from a chosen subnet.
+        // The address is certain to be in the chosen subnet only with a VIP port, or if the network has just
+        // one IPv4 subnet.
         let is_certain = || {
             os.state.level >= Level::FOURTH
                 || os.state.subnets_of(network).filter(|it| it.range.is_ipv4()).count() == 1

@@ -37,7 +37,7 @@ impl Part {
         }
     }
 
-    /// The name of one of its attributes.
+    /// The name of the attribute that stores `field` for this part.
     pub(super) fn key(self, field: &str) -> String {
         match self {
             Self::Listener => format!("listener:{field}"),
@@ -47,7 +47,7 @@ impl Part {
         }
     }
 
-    /// Sets those that are given.
+    /// Builds the annotation change that sets the given texts, skipping those that are `None`.
     pub(super) fn texts(self, texts: &[(&str, &Option<String>)]) -> Result<AnnotationChange> {
         texts.iter().try_fold(AnnotationChange::default(), |change, (field, text)| {
             text.iter().try_for_each(|text| input::check_length(field, text))?;
@@ -73,7 +73,7 @@ pub(super) fn find<'a>(os: &'a Os, part: Part, id: &str) -> Result<Balancer<'a>>
 }
 
 impl<'a> Balancer<'a> {
-    /// The platform's load balancers that make up the same one of Octavia, the oldest first.
+    /// The platform's load balancers that together form one Octavia load balancer, oldest first.
     pub(super) fn group(self) -> Vec<Self> {
         let Some(port) = self.spec.vip_port() else { return vec![self] };
         let all = super::at_port(&self.os.state, port).into_iter();
@@ -143,7 +143,8 @@ impl<'a> Balancer<'a> {
         self.has(part).then(|| json!({ "id": self.id_of(part) })).into_iter().collect()
     }
 
-    /// By the phases of the members' VMs. Only a member's own status includes its health check.
+    /// The operating status, derived from the phases of the members' VMs. Only a member's own status includes
+    /// its health check.
     pub(super) fn operating_status(self) -> &'static str {
         let members = self.members();
         match members.iter().filter(|vm| vm.status.phase == VmPhase::Running).count() {
@@ -170,7 +171,7 @@ impl<'a> Balancer<'a> {
     }
 }
 
-/// The body without the `fixed` fields, each of which has to have its value or be null.
+/// Parses a body after removing the `fixed` fields, each of which must have its fixed value or be null.
 pub(super) fn open<T: DeserializeOwned>(body: Envelope, key: &str, fixed: &Value) -> Result<T> {
     let mut fields: Map<String, Value> = body.open(key)?;
     for (field, only) in fixed.as_object().into_iter().flatten() {

@@ -34,7 +34,7 @@ const COMMON_FIELDS: [&str; 9] = [
 /// too.
 pub(crate) trait Collection: 'static {
     const PATH: &str;
-    /// The key of one object. That of a list ends in `s`.
+    /// The JSON key of one object. A list's key adds an `s`.
     const KEY: &str;
     /// Fields for filtering and sorting, in addition to the common ones.
     const FIELDS: &[&str];
@@ -63,7 +63,7 @@ async fn index<C: Collection>(os: Os, mut query: Query) -> Reply {
 }
 
 async fn show<C: Collection>(os: Os, Id(id): Id, mut query: Query) -> Reply {
-    // Clients that look an object up by name or id send their list filters along.
+    // Ignore other parameters: clients that look an object up by name or id also send their list filters.
     let fields = query.take_all("fields");
     ok(&json!({ (C::KEY): list::select(C::view(&os, &id)?, &fields) }))
 }
@@ -107,7 +107,8 @@ async fn delete<C: Collection>(mut os: Os, Id(id): Id) -> Reply {
     empty(StatusCode::NO_CONTENT)
 }
 
-/// Rejections of the state that Neutron reports as conflicts. The state's words never change, because audit logs hash them.
+/// Substrings of the state's rejections, each with the Neutron conflict to report. Matching on text is safe:
+/// the texts never change, because audit logs hash them.
 const CONFLICTS: [(&str, &str); 8] = [
     (" is given to ", "IpAddressAlreadyAllocated"),
     (" is given already", "IpAddressAlreadyAllocated"),
@@ -267,7 +268,7 @@ pub(super) fn view(os: &Os, resource: &Resource, own: Value) -> Value {
     merged(common, own)
 }
 
-/// The view of something that is part of a resource, and has no annotations of its own.
+/// Builds the view of a part of a resource, which has no annotations of its own.
 pub(super) fn part_view(os: &Os, whole: &Resource, id: ResourceId, own: Value) -> Value {
     let blank = json!({ "id": id.to_string(), "name": "", "description": "", "tags": [] });
     view(os, whole, merged(blank, own))

@@ -74,7 +74,7 @@ fn floating_view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
         "port_details": details,
     });
     let mut view = view(os, resource, own);
-    // Clients show the address as the name.
+    // Omit the name, so that clients show the address instead.
     if let Some(fields) = view.as_object_mut() {
         fields.remove("name");
     }
@@ -126,7 +126,8 @@ impl Collection for FloatingIps {
         }
         refuse(&[("name", common.name.is_some())])?;
         let (resource, floating) = os.resource::<FloatingIp>("Floating IP", id)?;
-        // Neutron takes an empty body for a disassociation. Forwarded ports are no association, and stay.
+        // As in Neutron, an empty body disassociates the address. Port forwards are not an association, and
+        // stay.
         let disassociates =
             floating.port.is_some() && (body.port_id.is_some() || common.description.is_none());
         let (key, target) = (resource.key(), body.target(os, floating.external)?);

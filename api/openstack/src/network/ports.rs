@@ -30,8 +30,8 @@ use super::{
 use crate::{Fault, Os, Query, Result, V1, input, load_balancer};
 
 const ROUTER_INTERFACE: &str = "network:router_interface";
-/// The attribute that lists the single addresses among a port's pairs that were written with a prefix, as `10.0.0.5/32`.
-/// Terraform compares the text.
+/// Attribute that lists those allowed address pairs of a port that were written with a host prefix, such as
+/// `10.0.0.5/32`. It preserves the spelling, because Terraform compares the text.
 const PAIRS_WITH_PREFIX: &str = "pairs_with_prefix";
 
 pub(crate) struct Ports;
@@ -339,7 +339,8 @@ impl Collection for Ports {
         let (annotations, groups) = (common.changes()?, body.groups(os).await?);
         let request = |os: &Os| {
             let mut change = json!({ "security_groups": groups, "settings": settings });
-            // Otherwise the port would get an address in each subnet family that was added since.
+            // Repeat the current addresses. Otherwise the port would get one in each address family whose
+            // subnet was added since.
             if body.fixed_ips.is_none() && os.state.level >= Level::THIRD {
                 change["settings"]["fixed_ips"] = json!(os.resource::<Port>("Port", id)?.1.addresses);
             }
@@ -354,7 +355,8 @@ impl Collection for Ports {
             return Err(is_interface(id));
         }
         let id = os.resource::<Port>("Port", id)?.0.id;
-        // The deletion of a load balancer's port is refused, and must not cost it its floating IP.
+        // Do not detach the floating IP of a load balancer's port, because deleting that port is refused
+        // anyway.
         let floating = os.state.derived.resources.floating_of.get(&id).copied();
         if let Some(floating) = floating.filter(|_| !os.state.is_vip_port(id)) {
             os.change(|_| Ok(V1::patch(path(Kind::FloatingIp, floating), &json!({ "vm": "" })))).await?;

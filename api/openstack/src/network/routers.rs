@@ -50,7 +50,8 @@ struct Body {
 }
 
 impl Body {
-    /// The settings for `/v1`, and whether the router has a way out, if the body says so.
+    /// Returns the settings for `/v1`, and whether the router has an external gateway, if the body specifies
+    /// that.
     fn for_v1(&self, os: &Os) -> Result<(Value, Option<bool>)> {
         let gateway = self.external_gateway_info.as_ref().and_then(Option::as_ref);
         refuse(&[
@@ -74,7 +75,8 @@ impl Body {
     }
 }
 
-/// Whether floating IPs of this external network may lead behind the router. One that chose none serves all.
+/// Whether floating IPs of this external network can reach ports behind the router. A router that has chosen
+/// no external network serves all of them.
 pub(super) fn has_gateway_in(router: &Router, external: ResourceId) -> bool {
     router.options.external.map_or(router.has_way_out, |own| own == external)
 }

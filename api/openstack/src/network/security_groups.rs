@@ -36,7 +36,7 @@ fn stored_default(os: &Os, project: ProjectId) -> Option<ResourceId> {
     os.state.find_resource(Kind::SecurityGroup, Some(project), DEFAULT).map(|it| it.id)
 }
 
-/// The default group of a visible project that does not have it yet.
+/// Returns a stand-in for the default security group of a visible project that does not have one yet.
 fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
     let owner = os.state.tenancy.projects.get(&project).filter(|_| os.sees_project(Some(project)))?;
     let (id, group) = default_group(project);
@@ -54,14 +54,15 @@ fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
     })
 }
 
-/// Every visible group, with the future default groups of the token's project and of `projects`.
+/// Lists all visible groups, including the not yet created default groups of the token's project and of
+/// `projects`.
 pub(super) fn groups<'a>(os: &'a Os, projects: &[ProjectId]) -> Vec<Cow<'a, Resource>> {
     let projects: std::collections::BTreeSet<_> = projects.iter().copied().chain([os.project]).collect();
     let future = projects.into_iter().filter_map(|project| future_default(os, project)).map(Cow::Owned);
     future.chain(os.resources::<SecurityGroup>().map(|(it, _)| Cow::Borrowed(it))).collect()
 }
 
-/// The projects whose future default groups the caller may see.
+/// The projects whose not yet created default groups the caller may see.
 pub(super) fn visible_projects(os: &Os) -> Vec<ProjectId> {
     if os.is_admin() { os.state.tenancy.projects.keys().copied().collect() } else { vec![os.project] }
 }
@@ -88,7 +89,7 @@ pub(crate) async fn ensure_default_group(os: &mut Os, project: ProjectId) -> Res
     stored_default(os, project).ok_or(fault)
 }
 
-/// The group with this id, which is created first if it is a future default group.
+/// Returns the group with this id, creating it first if it is a default group that is not stored yet.
 pub(crate) async fn stored_group(os: &mut Os, id: &str) -> Result<ResourceId> {
     let project = match group(os, id)? {
         Cow::Borrowed(stored) => return Ok(stored.id),
@@ -136,7 +137,8 @@ impl Collection for SecurityGroups {
         if common.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(DEFAULT)) {
             return Err(default_exists());
         }
-        // Otherwise a name such as `default!` would become the platform's name `default`.
+        // Create the default group first. Otherwise a name such as `default!` would be given the platform
+        // name `default`.
         ensure_default_group(os, project).await?;
         common.create(os, Kind::SecurityGroup, project, json!({})).await
     }

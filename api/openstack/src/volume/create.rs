@@ -134,7 +134,7 @@ pub(crate) struct VolumePlan {
     annotations: AnnotationChange,
 }
 
-/// Also returns the copy through which a clone is filled.
+/// Plans a new volume. For a clone, also returns the copy that provides its data.
 fn plan(os: &Os, new: NewVolume) -> Result<(VolumePlan, Option<VolumeCopy>)> {
     let Start { image, copy_of, size_mib_min, replicas, annotations } =
         start(os, new.source, new.annotations)?;
@@ -191,7 +191,8 @@ pub(crate) struct ClonePlan {
 }
 
 impl ClonePlan {
-    /// A clone that is not reverted when its image is gone has the status `error`.
+    /// Creates the clone, copies its source into an image, and reverts the clone to that image. If the image
+    /// is gone before the revert, the clone has the status `error`.
     pub(crate) async fn execute(&self, os: &mut Os, run: &Run) -> Result<()> {
         let id = self.volume.id;
         if !created_before(run).contains(&subject(id)) {
@@ -256,7 +257,7 @@ struct VolumeBody {
     source_volid: Option<String>,
     #[serde(default, deserialize_with = "input::boolean")]
     multiattach: Option<bool>,
-    /// Clients send these as null.
+    /// Accepted because clients send these fields as null.
     consistencygroup_id: Option<IgnoredAny>,
     backup_id: Option<IgnoredAny>,
 }

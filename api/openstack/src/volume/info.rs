@@ -117,7 +117,8 @@ struct Row {
     in_use: u64,
 }
 
-/// Snapshots share their quota with images, and gigabytes theirs with the disks of servers and databases.
+/// Builds the quota rows. Snapshots share their quota with images, and gigabytes are shared with the disks of
+/// servers and databases.
 fn rows(quota: Quota, volumes: u64, in_use: [u64; 3]) -> [Row; 7] {
     let limit = |value: u64, shift: u8| if value >= QUOTA_MAX { -1 } else { (value >> shift).cast_signed() };
     let row = |name, limit, in_use| Row { name, limit, in_use };

@@ -33,7 +33,7 @@ use super::{
 const BOOTABLE: &str = "bootable";
 const SNAPSHOT: &str = "snapshot_id";
 const SOURCE_VOLUME: &str = "source_volid";
-/// The image through which a clone is being filled.
+/// Attribute that names the temporary image from which a clone gets its data.
 const CLONE_IMAGE: &str = "clone_image";
 /// Attribute that is present from `os-reserve` until the attachment or `os-unreserve`.
 const RESERVED: &str = "reserved";
@@ -114,7 +114,7 @@ pub(super) fn device_of(state: &State, vm: VmId, volume: ResourceId) -> String {
     let mut further = state.disk_slots(vm).into_iter().zip('c'..='z');
     let letter = further.find(|(slot, _)| *slot == Some(volume)).map_or('a', |(_, letter)| letter);
     match state.compute.vms.get(&vm).map(|vm| vm.spec.hardware.disk_bus) {
-        // The seed is no SATA disk.
+        // The cloud-init seed is not a SATA disk, so the letters are one lower.
         Some(DiskBus::Sata) => format!("/dev/sd{}", ('a'..letter).next_back().unwrap_or('a')),
         Some(DiskBus::Virtio) | None => format!("/dev/vd{letter}"),
     }
@@ -208,7 +208,7 @@ fn reply_with_list(os: &Os, key: &str, mut query: Query, mut views: Vec<Value>, 
         views.retain(|view| view["bootable"].as_str().and_then(input::truth) == Some(is_bootable));
     }
     if let Some(text) = query.take("metadata") {
-        // Python's clients send the representation of a dict.
+        // Python clients send a dict's `repr`, so also try with the quotes replaced.
         let wanted = serde_json::from_str(&text).or_else(|_| serde_json::from_str(&text.replace('\'', "\"")));
         let wanted: BTreeMap<String, String> =
             wanted.map_err(|_| Fault::bad_request("The filter metadata is an object of strings."))?;

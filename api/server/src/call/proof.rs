@@ -8,7 +8,7 @@ use crate::{
     Code, Server, authorize::Identity, cities::Visit, credential::Credential, token::TokenError, v1::Problem,
 };
 
-/// The evidence for a caller's identity.
+/// How the caller is authenticated.
 #[derive(Debug, Clone)]
 pub enum Proof {
     /// The local socket, which only root can open.
@@ -16,7 +16,8 @@ pub enum Proof {
     Token(Credential),
     /// A link with another city, and that city's claims about the caller.
     Treaty(Visit),
-    /// The record of an operation that this actor has started. It outlasts a login, but not the user or the API token.
+    /// An operation that this actor started. It remains valid after the login ends, but not after the user or
+    /// the API token is gone.
     Operation(Actor),
 }
 
@@ -39,7 +40,7 @@ pub enum Check {
     Again,
 }
 
-/// Whether the request is one of those that enable a second factor.
+/// Whether the request is a step in enabling a second factor.
 pub(super) fn is_enrolment(parts: &Parts) -> bool {
     let path: Vec<&str> = parts.uri.path().split('/').collect();
     matches!(path[..], ["", "v1", "whoami" | "session" | "tokens"] | ["", "v1", "users", _, "totp"])
@@ -48,7 +49,8 @@ pub(super) fn is_enrolment(parts: &Parts) -> bool {
 pub fn identify(proof: &Proof, state: &State, server: &Server, check: Check) -> Result<Identity, Problem> {
     let cluster = &server.shared.cluster;
     let token = match proof {
-        // Root's operation continues as root of its runner, because the first server may have been removed.
+        // An operation started by root continues as root on the node that now runs it, because the original
+        // server may have been removed.
         Proof::Socket | Proof::Operation(Actor::Local(_)) => return Ok(Identity::Local(cluster.node())),
         Proof::Treaty(visit) => {
             if let (Check::Signature | Check::Enrolment, Some(limit)) = (check, visit.limit(state)) {

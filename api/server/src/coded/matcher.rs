@@ -9,7 +9,8 @@ use scp_model::message;
 
 use crate::v1::CodedMessage;
 
-/// With `STEPS_MAX`, it bounds the depth and the time of a search: sentences quote what users typed.
+/// Maximum length of a sentence to match. With `STEPS_MAX`, it bounds the search's depth and time, since
+/// sentences can quote user input.
 const SENTENCE_BYTES_MAX: usize = 1000;
 const STEPS_MAX: usize = 20_000;
 const FILES: [&str; 9] = [
@@ -23,7 +24,8 @@ const FILES: [&str; 9] = [
     include_str!("templates/placement.txt"),
     include_str!("templates/terms.txt"),
 ];
-/// The catalogue does not mark phrases. Its parameters with these names are phrases.
+/// Names of the template parameters whose values are themselves phrases with a template. The catalogue does
+/// not mark them.
 #[rustfmt::skip]
 const PHRASES: &[&str] = &[
     "classes", "domains", "error", "hosts", "images", "items", "keep", "owner", "projects", "service", "settings", "targets",
@@ -94,12 +96,12 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Finds the best match of a text, and returns the number of letters that it explains.
+    /// Finds the template that best matches `text`, and returns the number of letters that the match covers.
     fn explain(&mut self, text: &'a str) -> usize {
         if let Some(known) = self.best.get(text) {
             return known.as_ref().map_or(0, |it| it.letters);
         }
-        // Ends the recursion of a template that is only a parameter.
+        // Insert a placeholder first, so that a template that is only a parameter does not recurse for ever.
         self.best.insert(text, None);
         let (mut most, mut best) = (0, None);
         for template in self.candidates.clone() {
@@ -114,7 +116,8 @@ impl<'a> Search<'a> {
         most
     }
 
-    /// Divides a text among the slots. Returns the letters that their phrases explain, and their values.
+    /// Splits `text` into values for the template's parameters. Returns the number of letters that nested
+    /// phrases cover, and the values.
     fn fill(&mut self, slots: &[Slot], text: &'a str) -> Option<(usize, Vec<&'a str>)> {
         let Some((slot, others)) = slots.split_first() else {
             return text.is_empty().then_some((0, Vec::new()));
@@ -156,7 +159,7 @@ impl<'a> Search<'a> {
 }
 
 impl Slot {
-    /// A phrase never ends inside parentheses.
+    /// Whether `value` can be this parameter's value. A phrase never ends inside parentheses.
     fn accepts(&self, value: &str) -> bool {
         match self.is_phrase {
             true => !value.is_empty() && (value.rfind('(') <= value.rfind(')') || value == "'('"),

@@ -22,11 +22,11 @@ use serde_json::Value;
 use crate::v1::PROBLEM_JSON;
 
 const MESSAGES_HEADER: &str = "x-scp-messages";
-/// Larger responses and streams pass unchanged.
+/// Maximum size of a response that gets message codes. Larger responses and streams pass unchanged.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// Bounds the work for one response.
+/// Maximum sentences matched in one response, to bound the work.
 const SENTENCES_MAX: usize = 500;
-/// The members whose strings are sentences.
+/// The JSON fields whose values are human-readable sentences.
 #[rustfmt::skip]
 const PROSE_FIELDS: &[&str] = &[
     "advice", "build_failure", "changes", "compute_reason", "detail", "disk_fault", "error", "failure", "fault", "in_use",
@@ -58,7 +58,8 @@ fn is_small_json(response: &Response) -> bool {
         && response.body().size_hint().exact().is_some_and(|bytes| bytes <= BODY_BYTES_MAX as u64)
 }
 
-/// Appends the member, so that the other members keep their bytes. Returns `None` if there is nothing to add.
+/// Appends the message codes as a new field, so that the rest of the JSON stays byte for byte the same.
+/// Returns `None` if there is nothing to add.
 fn with_codes(json: &[u8]) -> Option<Vec<u8>> {
     let mut body = json.strip_suffix(b"}")?.to_vec();
     let value: Value = serde_json::from_slice(json).ok()?;

@@ -20,8 +20,8 @@ use super::{
 
 /// Maximum number of batches in flight: one is executed while another is in transit.
 const WINDOW: usize = 2;
-/// Minimum number of requests for a batch to be sent while another is in flight. The fixed cost of a batch is
-/// then a small part of the total.
+/// Minimum size of a batch that is sent while another is in flight, so that the fixed cost of a batch stays a
+/// small part of the total.
 const COMPANY: usize = 16;
 /// Maximum number of queued requests. Further callers wait for room in the queue.
 const WAITING_MAX: usize = 4096;
@@ -196,15 +196,15 @@ async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
                 }
             }
         }
-        // Callers that are answered together send again together, though not simultaneously, so wait for half
-        // of them.
+        // Wait for half as many requests as are in flight, because callers that are answered together send
+        // their next requests at about the same time.
         let travelling: usize = under_way.values().map(Vec::len).sum();
         let room = if next.len() < COMPANY.max(travelling / 2) { 1 } else { WINDOW };
         if next.is_empty() || under_way.len() >= room {
             continue;
         }
-        // Callers that were answered together send again together. Yield, so that each gets its turn before
-        // the batch leaves.
+        // Yield, so that the other callers that were just answered can add their next requests before the
+        // batch is sent.
         tokio::task::yield_now().await;
         while next.len() < ASKS_MAX
             && let Ok(asked) = waiting.try_recv()

@@ -59,12 +59,13 @@ const VERSION: u16 = 3;
 /// Maximum requests per frame: enough to fill a group commit, and few enough that the first does not wait for
 /// the last.
 pub const ASKS_MAX: usize = 512;
-/// Maximum batches in flight per stream: one on its way to the disk, one gathering behind it, and as many
-/// again for the round trip.
+/// Maximum batches in flight per stream: one being written to disk, one being collected, and two more to
+/// cover the network round trip.
 pub const BATCHES_MAX: usize = 4;
 /// Maximum frame size: [`ASKS_MAX`] keys of the largest size, plus overhead.
 const FRAME_BYTES_MAX: usize = 8 << 20;
-/// Capacity reserved before the bytes arrive, which costs no memory yet. More is reserved as they arrive.
+/// Buffer capacity reserved before a frame's bytes arrive. It uses no physical memory until then. The buffer
+/// grows as more bytes arrive.
 const READ_AHEAD_BYTES: usize = 256 << 10;
 
 /// The first frame that a client sends.
@@ -157,11 +158,11 @@ pub struct KeptKeypair {
     pub created_at: Timestamp,
 }
 
-/// An error response: the contents of HTTP's problem details, without their format.
+/// An error response, with the same information as the HTTP API's problem details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{detail}")]
 pub struct Failure {
-    /// The same codes as HTTP's.
+    /// The error code, as in the HTTP API.
     pub code: String,
     pub detail: String,
     pub remedy: Option<String>,

@@ -30,8 +30,8 @@ use crate::{
 /// A node that confirmed its state within this time authorises writes from its local state. The value covers
 /// three rounds of confirmation.
 pub const FRESH_MS_MAX: u64 = 3_000;
-/// Limit on what is read before the token is checked: the token, and the filter of a watch. A client has only
-/// a limited time to send it.
+/// Maximum size of the first frame, which is read before the client is authenticated. It holds the token, and
+/// a watch's filter. The client also has only a limited time to send it.
 const HELLO_BYTES_MAX: u64 = 16 << 10;
 const HELLO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -83,7 +83,8 @@ impl Native {
         }
     }
 
-    /// Resolves a while after the token stopped being accepted: meanwhile a client that reads is sent the reason.
+    /// Completes shortly after the token becomes invalid. The delay lets a client that is still reading
+    /// receive the reason.
     async fn revoked(&self, token: Credential) {
         while let Ok(Snapshot { state, .. }) = self.cluster.read(Consistency::Stale).await
             && token.check(&state, self.cluster.now()).is_ok()
@@ -183,7 +184,8 @@ impl Session {
         for ask in asks {
             let mut next = self.next(view, &ask);
             if !view.linearizable && matches!(next, Next::Done(Err(_))) {
-                // This node's state may lag behind what another node has already acknowledged.
+                // Before denying, check again with a linearizable read: this node's state may lag behind what
+                // another node has acknowledged.
                 if denied.is_none() {
                     denied = Some(self.view(true).await);
                 }
@@ -291,8 +293,8 @@ fn delete(view: &View, request: RequestId, id: KeypairId) -> Result<(RequestId, 
     let command = Command::DeleteKeypair(DeleteKeypair { id });
     let found = view.state.tenancy.keypairs.get(&id);
     let Some(keypair) = found.filter(|it| may(view, Action::KeypairRead, it.project).is_ok()) else {
-        // A repeated deletion finds nothing to delete: the state has its response, or reports that the object
-        // is gone.
+        // A repeated deletion finds nothing to delete. If the state has a response to this request, propose
+        // it again to get that; otherwise report "not found".
         let carried_out = view.state.requests.get(&scoped(request, &view.identity)).is_some();
         return if carried_out { Ok((request, command)) } else { Err(not_found(id)) };
     };

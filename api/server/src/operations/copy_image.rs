@@ -65,7 +65,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
         return Err(Rejection::IdTaken { subject: Subject::Image(id) }.into());
     }
     if run.record().is_some_and(|it| it.attempts > 1) {
-        // An earlier attempt may have stored the data of another instant.
+        // Discard what an earlier attempt stored, because it may be the data of another point in time.
         call.cluster().discard_image(id).await?;
     }
     let take = async |(length, bytes)| {

@@ -27,17 +27,17 @@ use tokio_util::io::StreamReader;
 
 use crate::{Code, call::Call, v1::Problem};
 
-/// The name of an archive that holds an operation's file.
+/// The name given to the hidden image that holds an operation's file.
 pub(crate) const NAME: &str = "operation-file";
 const HEADER_BYTES: usize = 128;
 const OVERHEAD_BYTES: u64 = (HEADER_BYTES + MAX_TAG_LEN) as u64;
 const DATA_BYTES: u64 = CHUNK_BYTES - OVERHEAD_BYTES;
-/// Free space needed, as a multiple of an archive's size. A node stores it as chunks and as one file, and as
-/// much again must stay free.
+/// Free space needed, as a multiple of the file's size. A node stores the file twice, as chunks and in one
+/// piece, and as much again must stay free.
 const FREE_FACTOR: u64 = 4;
 /// The scheduler assigns replicas within this time, if any node can take one.
 const ASSIGNED_WITHIN: Duration = Duration::from_secs(3);
-/// The slowest replication that is waited for, after [`COPY_STARTS_WITHIN_S`].
+/// The slowest replication rate that we wait for, in addition to [`COPY_STARTS_WITHIN_S`].
 const COPY_BYTES_A_SECOND: u64 = 5 << 20;
 const COPY_STARTS_WITHIN_S: u64 = 20;
 
@@ -59,7 +59,7 @@ fn owner(call: &Call) -> Aad<[u8; 16]> {
     })
 }
 
-/// The size of the largest file that this node takes now.
+/// The size of the largest file that this node can store now.
 pub(super) async fn room_bytes(call: &Call) -> Result<u64, Problem> {
     Ok(call.server.shared.staging.spare_bytes().await?.min(IMAGE_BYTES_MAX) / FREE_FACTOR)
 }
@@ -97,7 +97,7 @@ pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -
     Ok(())
 }
 
-/// Encrypts a file and stores it on this node. The command then records it.
+/// Encrypts a file and stores it on this node. Returns the command that records it.
 pub(crate) async fn store(
     call: &Call,
     id: ImageId,
@@ -126,7 +126,8 @@ pub(crate) async fn store(
     Ok(Command::CreateArchive(Box::new(CreateArchive { id, project, name, visibility, content, held_by })))
 }
 
-/// Waits for a second replica, if one is to come. Without it an operation still works, but fails with this server.
+/// Waits for a file's second replica, if it will get one. Without it the operation still works, but does not
+/// survive the loss of this server.
 pub(crate) async fn await_replica(call: &Call, id: ImageId) -> Option<()> {
     let start = Instant::now();
     loop {

@@ -33,7 +33,8 @@ use crate::{
     v1::{Node, Problem},
 };
 
-/// Default wait. It is longer than a client's default, because a wait that times out undoes the operation.
+/// Default time limit for each wait of an operation. It is longer than a client's default, because a timeout
+/// undoes the operation.
 const WAIT_S: u64 = 900;
 
 pub struct Runner<'a> {
@@ -44,7 +45,8 @@ pub struct Runner<'a> {
     extra_wait_s: AtomicU64,
 }
 
-/// A client whose requests have the fence of `call`.
+/// Creates an API client whose requests are steps of `call`'s operation, and are refused once this attempt is
+/// cancelled or replaced.
 pub(super) fn client(run: &Run, call: Call) -> scp_workflow::Result<Client> {
     let router = routers::V1.0.clone().with_state(run.call.server.clone());
     Ok(Client::in_process(Arc::new(InProcess { router, call, live: run.live.clone() }))?)
@@ -145,7 +147,8 @@ impl InProcess {
 }
 
 impl Routes for InProcess {
-    /// An operation repeats the request, with one key, for as long as the city has no quorum.
+    /// Sends a request. For an operation, it is retried with the same idempotency key for as long as the city
+    /// has no quorum.
     fn call(&self, method: Method, target: String, body: Bytes) -> BoxFuture<'_, Result<Bytes, Problem>> {
         let step = self.call.step();
         Box::pin(async move {

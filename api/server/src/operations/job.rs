@@ -38,7 +38,8 @@ use crate::{
 const ASK_BYTES_MAX: u64 = 64 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
 const CONNECTIONS_MAX: usize = 16;
-/// A job that moves no byte for this long has hung, or waits for a lock. A large index can take hours.
+/// A job that transfers nothing for this long is hung, or waits for a lock. The limit is high because
+/// building a large index can take hours.
 const SILENCE_MAX: Duration = Duration::from_secs(6 * 3600);
 
 type Connection = BufReader<Box<dyn Duplex>>;
@@ -78,7 +79,7 @@ fn failed(error: impl ToString) -> Error {
 }
 
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
-    // An operation writes one file at most, which an earlier attempt may have stored.
+    // Skip the job if an earlier attempt has already stored its output. An operation writes at most one file.
     if let Some(id) = run.record().and_then(|it| it.files().next()).filter(|_| !job.has_input()) {
         return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
     }
@@ -97,7 +98,7 @@ pub(crate) async fn unpack(call: Call, share: ResourceId, length: u64, archive: 
     execute(&Run::unrecorded(call), None, job, Some(input)).await.map(drop)
 }
 
-/// `project` stores the job's output.
+/// Runs a job. Its output is stored in `project`.
 async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<Input>) -> Result<Outcome> {
     let (shared, mut call) = (&run.call.server.shared, run.step());
     let queued = (shared.runners.jobs.available_permits() == 0)
@@ -138,7 +139,7 @@ async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<
     Ok(Outcome { file: Some(id.to_string()), ..outcome })
 }
 
-/// The share that the job writes to, if its user may.
+/// Returns the share that the job writes to, after checking the user's permission.
 async fn share_of(call: &Call, job: &Job) -> Result<Option<ResourceId>> {
     let Job::UnpackShare(id) = job else { return Ok(None) };
     let found = call.find_resource(Kind::Volume, id, None)?;
@@ -219,7 +220,7 @@ impl Served<'_> {
         let (mut bytes, mut position) = (bytes.ok_or_else(|| failed("it has no input"))?, offset);
         while let Some(chunk) = bytes.try_next().await.map_err(unreadable)? {
             for piece in chunk.chunks(BUFFER_BYTES / 4) {
-                // The job closes the connection when it seeks.
+                // A failed write is not an error: the job closes the connection when it seeks.
                 let Ok(()) = connection.write_all(piece).await else { return Ok(()) };
                 position += piece.len() as u64;
                 self.run.live.send_modify(|it| it.progress.done_bytes = position);
@@ -257,14 +258,15 @@ impl Served<'_> {
 
     async fn connect(&self, mut connection: Connection) -> Result<()> {
         let key = self.database.ok_or_else(|| failed("it has no database"))?;
-        // The job of a replaced runner must not open a session: it would empty its successor's database.
+        // This update fails if the runner has been replaced. Its job must then not connect, because it would
+        // empty the database that the new runner is loading.
         let progress = self.run.live.borrow().progress;
         self.run.update(OperationUpdate::Progress(progress)).await?;
         let mut database = self.call.cluster().connect_database(key.id).await.map_err(Problem::from)?;
         if self.job.has_input() {
             database = watched(self.call.clone(), Subject::Resource(key), database);
         }
-        // The client program reports a lost connection.
+        // Ignore errors: the database's client program reports a lost connection itself.
         let _ =
             copy_bidirectional_with_sizes(&mut connection, &mut database, BUFFER_BYTES, BUFFER_BYTES).await;
         Ok(())

@@ -56,7 +56,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A waiting request gives up when the operation cannot commit for this long. The operation itself continues.
+/// A request that waits for an operation gives up once the operation has been unable to commit for this long.
+/// The operation itself continues.
 const BLOCKED_MAX: Duration = Duration::from_secs(60);
 
 /// Whether the client waits for the result in its request. RFC 7240 defines the header.
@@ -77,7 +78,8 @@ impl<S: Sync> FromRequestParts<S> for Prefer {
     }
 }
 
-/// A copy succeeds with its last command, and a workflow when it returns.
+/// Executes an operation's work. A copy is marked as succeeded by its last command, a workflow when it
+/// returns.
 fn execute<'a>(run: &'a mut Run, work: &'a Work) -> BoxFuture<'a, Result<(), Problem>> {
     match work {
         Work::CopyImage(it) => Box::pin(copy_image::execute(run, it)),
@@ -86,7 +88,7 @@ fn execute<'a>(run: &'a mut Run, work: &'a Work) -> BoxFuture<'a, Result<(), Pro
     }
 }
 
-/// Starts an operation, unless a repeated request has, and continues as [`join`].
+/// Starts an operation, unless an earlier try of this request did, and continues as [`join`].
 pub async fn perform(
     call: &mut Call,
     id: OperationId,
@@ -101,7 +103,8 @@ pub async fn perform(
         return outcome.map(|()| None);
     }
     let known = call.state.operations.get(id);
-    // A failed copy starts again. A failed workflow may have had effects, and has lost its files.
+    // Restart a failed copy, but not a failed workflow, which may have had effects and no longer has its
+    // files.
     let is_workflow = matches!(work, Work::Workflow(_));
     if known
         .is_some_and(|it| is_workflow || it.work == work && !matches!(it.phase, OperationPhase::Failed(_)))
@@ -111,7 +114,8 @@ pub async fn perform(
     has_no_rival(call, id, &work)?;
     let (subject, runner) = (work.subject(), first_runner(call, &work));
     let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };
-    // The stored answer to the first request would not restart a failed operation.
+    // Use a new request id. With the old one, the state would return its stored answer instead of restarting
+    // the failed operation.
     if call.repeated().is_some() {
         *call = call.step();
     }
@@ -120,7 +124,8 @@ pub async fn perform(
     join(call, id, prefer).await
 }
 
-/// This node, unless the work is about this node, or its data may not be here.
+/// Chooses the node that first runs an operation: this one, unless the work is about this node, or its data
+/// is not allowed here.
 fn first_runner(call: &Call, work: &Work) -> NodeId {
     let (state, here) = (&call.state, call.cluster().node());
     let suitable = state.nodes_up().filter(|it| matches!(work, Work::Workflow(_)) && state.may_run(work, it));

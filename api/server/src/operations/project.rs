@@ -27,7 +27,7 @@ pub(super) fn admit_export(call: &Call, dump: &mut ProjectDump) -> Result<Admitt
 pub(super) fn admit_import(call: &Call, import: &mut ProjectImport) -> Result<Workflow, Problem> {
     let project = call.find_project(&import.project)?;
     call.may(Action::ResourceManage, Scope::Project(project.id))?;
-    // The names become arguments of client programs.
+    // Validate the names, because they become arguments of the database's client programs.
     import.description.check_names()?;
     Name::new(&import.mark).map_err(|error| Problem::invalid_field("mark", error.to_string()))?;
     import.project = project.id.to_string();

@@ -34,7 +34,8 @@ pub(super) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, 
     let node = find(call, &restart.node)?;
     restart.node = node.id.to_string();
     let work = workflow::new(call, "node_restart", Subject::Node(node.id), node.profile.name.clone());
-    // One lock for all servers: two restarts could take the quorum, or both replicas of a volume.
+    // Use one lock for all servers, because two concurrent restarts could take down the quorum, or both
+    // replicas of a volume.
     Ok(Workflow { lock: Some("node restart".into()), ..work })
 }
 
@@ -74,7 +75,7 @@ pub(super) async fn reboot(
             };
             match again.await {
                 Ok(confirmed) => is_confirmed.store(confirmed, Ordering::Relaxed),
-                // The earlier order may have arrived, so a refusal does not end the operation.
+                // Keep waiting after a refusal, because the earlier reboot request may have arrived.
                 Err(error) => return Ok(Err(error.why.into_iter().next().unwrap_or(error.what))),
             }
         }
@@ -87,14 +88,15 @@ async fn boot_id(run: &Run, node: NodeId) -> Result<String, Problem> {
     Ok(run.call.cluster().call(node, GetBootId {}, QUICK).await?.map_err(ClusterError::refused)?)
 }
 
-/// Returns whether the server has confirmed the order. It may go down before it has answered.
+/// Requests a reboot, and returns whether the server confirmed it. The server may go down before it answers.
 async fn order(run: &Run, node: NodeId, name: &str, request: &RebootOnce) -> Result<bool, Problem> {
     // A cancelled or replaced attempt fails here.
     run.update(OperationUpdate::Publish).await?;
     let Ok(reply) = run.call.cluster().call(node, request.clone(), QUICK).await else { return Ok(false) };
     reply.map_err(ClusterError::refused)?;
     run.say(scp_workflow::restart::ordered_note(name));
-    // A client on that server cannot wait for the next periodic report, which also makes up for a failure here.
+    // Commit the note now, because a client on the rebooting server would miss the next periodic report. If
+    // this fails, that report has the note too.
     let report = run.live.borrow().report.clone();
     let sealed = workflow::seal(run.call.cluster(), None, &report).await?;
     let _ = run.update(OperationUpdate::Report(sealed)).await;

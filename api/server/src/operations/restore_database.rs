@@ -28,13 +28,15 @@ use crate::{
     v1::Problem,
 };
 
-/// A restore fails when no member has worked on it for this long. The build of the engine's root does not count.
+/// A restore fails when no database member has worked on it for this long. Time spent building the engine's
+/// root file system does not count.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Engines report no progress of a recovery. It gets this long and a second for each MiB of its disk, as a test restore does.
+/// Minimum time allowed for a recovery, since engines report no progress. As in a test restore, one second is
+/// added for each MiB of the database's disk.
 const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
 
-/// Records that this node stores files of the chain that started at `chain`, and returns their id. `database` is the one to
-/// start from them.
+/// Records that this node stores files of the backup chain that started at `chain`, and returns their id.
+/// `database` is the database to be restored from them.
 pub async fn register_files(
     run: &Run,
     project: ProjectId,

@@ -38,7 +38,8 @@ impl Run {
         }
         let room_bytes = self.call.server.shared.staging.spare_bytes().await? / COPIES;
         let file = within_room(image, room_bytes, self.counted(file))?;
-        // The file was examined when it was uploaded, and must not be converted again.
+        // Store the bytes as they are: the file was examined when it was uploaded, and must not be converted
+        // again.
         if cluster.take_disk(id, file).await?.digest != image.content.digest {
             cluster.discard_image(id).await?;
             let why = format!("the backup of image {} does not match the image's SHA-256", image.name);

@@ -20,7 +20,8 @@ use crate::{
     v1::{OperationReport, Problem},
 };
 
-/// A source that delivers no byte for this long has hung. A sleeping NAS or a treaty's rate limit pauses for a minute or two.
+/// A source that delivers nothing for this long counts as hung. A sleeping NAS or a treaty's rate limit
+/// pauses only for a minute or two.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(900);
 
 /// Size limit of the notes. The rest of the record's report is for the result.
@@ -41,7 +42,7 @@ pub struct Run {
     pub call: Call,
     fence: Option<OperationFence>,
     pub(super) live: watch::Sender<Live>,
-    /// The images to delete if an attempt without a record ends early.
+    /// The images to delete on failure, if the operation has no record in the state to undo it.
     unrecorded: Vec<ImageId>,
 }
 
@@ -64,7 +65,7 @@ pub(super) async fn persist<T, F: Future<Output = Result<T, Problem>>>(
     }
 }
 
-/// Proposes a change of the record as its runner, and returns the change's index.
+/// Proposes a change to the operation's record, as its runner. Returns the change's log index.
 pub(super) async fn propose(
     cluster: &dyn Cluster,
     live: &watch::Sender<Live>,
@@ -140,8 +141,9 @@ impl Run {
         self.record().map_or_else(|| ImageId(Uuid::now_v7()), |it| it.image_id(rand::random()))
     }
 
-    /// Commits an image with an id from [`Self::image_id`]. Only such an image is deleted without a record: an id that the client has
-    /// chosen may belong to another request's image by then.
+    /// Commits an image whose id came from [`Self::image_id`]. Only such images are deleted when an operation
+    /// without a record fails, because an id that the client chose may by then belong to another request's
+    /// image.
     pub(super) async fn create_image(&mut self, create: CreateImage) -> Result<(), Problem> {
         self.unrecorded.extend(self.fence.is_none().then_some(create.id));
         self.commit(Command::CreateImage(Box::new(create))).await
@@ -152,10 +154,11 @@ impl Run {
         self.send(self.call.step(), self.fence, command).await
     }
 
-    /// Commits the last step, and with it the success.
+    /// Commits the operation's last step, which also marks it as succeeded.
     pub(super) async fn finish(&mut self, command: Command) -> Result<(), Problem> {
         let fence = self.fence.map(|it| OperationFence { is_last: true, ..it });
-        // After an unknown outcome the images may belong to a complete result.
+        // Delete the images only after a definite rejection. If the outcome is unknown, they may belong to a
+        // complete result.
         let images = std::mem::take(&mut self.unrecorded);
         let sent = self.send(self.call.clone(), fence, command).await;
         if sent.as_ref().is_err_and(|problem| problem.status < 500) {

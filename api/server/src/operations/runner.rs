@@ -41,17 +41,19 @@ use crate::{
     v1::{OperationReport, Problem},
 };
 
-/// A busy city applies thousands of commands a second; loops that follow them pause for this long.
+/// Pause in loops that react to state changes, because a busy city applies thousands of commands a second.
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(50);
-/// Progress is committed for clients of other nodes. The runner's own clients read it from memory.
+/// Interval at which progress is committed, for clients of other nodes. Clients of the runner's node read it
+/// from memory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Backoff after a takeover. The attempts span about four minutes, which outlasts the failover of their
-/// source.
+/// Backoff between attempts after this node has taken over an operation. They span about four minutes, longer
+/// than a failover of the data's source.
 const RETRY: Backoff = Backoff::from_millis(2_000, 60_000);
-/// Maximum number of attempts of a workflow. It restarts after a failover of its database, but not forever if
-/// its own dump crashes the engine.
+/// Maximum attempts of a workflow. Retries survive a failover of the database; the limit stops a dump that
+/// crashes the engine every time.
 pub(super) const WORKFLOW_ATTEMPTS_MAX: u32 = 5;
-/// Without progress, a runner still reports once in this many intervals, so that the scheduler keeps it.
+/// A runner without progress still reports once in this many intervals, so that the scheduler does not
+/// replace it.
 const SILENT_INTERVALS_MAX: u64 = 6;
 /// Maximum number of concurrent operations, because each writes to the system disk as fast as it can. Further
 /// ones wait.
@@ -96,7 +98,7 @@ pub(crate) async fn run_assigned(server: Server, stop: CancellationToken) {
     let mut applied = server.shared.cluster.applied();
     applied.mark_changed();
     while let Some(Ok(())) = stop.run_until_cancelled(applied.changed()).await {
-        // The index is published a moment before its state.
+        // Check again after a pause, because the applied index is published slightly before the state.
         stop.run_until_cancelled(sleep(DEBOUNCE)).await;
         adopt_current(&server).await;
     }
@@ -158,8 +160,8 @@ impl Runner {
         }
     }
 
-    /// Whether an attempt is worth retrying. The lost runner may also have served the source, or still have a
-    /// snapshot open there.
+    /// Whether an attempt is worth retrying. The lost node that ran the operation before may also have served
+    /// the source data, or still have a snapshot of it open.
     fn is_worth_retrying(&self, problem: &Problem) -> bool {
         if let Work::Workflow(_) = self.operation.work {
             return matches!(problem.status, 502 | 503) && self.operation.attempts < WORKFLOW_ATTEMPTS_MAX;
@@ -199,7 +201,8 @@ impl Runner {
             let detail: String = problem.detail.chars().take(OPERATION_ERROR_BYTES_MAX / 8).collect();
             problem = Problem { status: problem.status, ..Problem::new(Code::WrongState, detail) };
         }
-        // A locked server stores why it cannot seal, which holds no tenant's data.
+        // A server without the city's secret cannot encrypt the error. It stores that reason instead, which
+        // holds no tenant data.
         let sealed = seal(self.cluster(), self.operation.work.project(), &problem).await;
         let error = OperationError::Step(sealed.unwrap_or_else(|locked| json!(locked).to_string()));
         let Operation { epoch, runner, .. } = *self.operation;
@@ -225,7 +228,8 @@ impl Runner {
         Some(state)
     }
 
-    /// Returns the error of an attempt. A failed read of private data is audited as that of a request is.
+    /// Runs an attempt, and returns its error. A failed read of private data is audited just as for a
+    /// request.
     async fn audited_attempt(&self, state: Arc<State>) -> Option<Problem> {
         let attempt = AssertUnwindSafe(self.attempt(state)).catch_unwind();
         let response =
@@ -240,7 +244,7 @@ impl Runner {
         let withdrawn = call.permit.clone().withdrawn(Expiry::Ends);
         let mut run = Run::new(call, &self.operation, self.live.clone());
         let work = async {
-            // A workflow mostly waits, and needs no slot.
+            // A workflow mostly waits, so it does not count against the concurrency limit.
             let count = u32::from(!matches!(self.operation.work, Work::Workflow(_)));
             let _place = self.server.shared.runners.places.acquire_many(count).await;
             run.call.state = self.cluster().read(Consistency::Stale).await?.state;

@@ -23,7 +23,7 @@ use crate::{
     v1::Problem,
 };
 
-/// Disks of one instant, before they are copied.
+/// A VM's disks, captured at one instant and not copied yet.
 struct Taken {
     at: Timestamp,
     consistency: SnapshotConsistency,
@@ -34,7 +34,7 @@ struct Disk {
     source: SourceVolume,
     image: About,
     size_bytes: u64,
-    /// Awaited when the disk's turn comes.
+    /// The disk's data. The future is awaited only when this disk is copied.
     contents: BoxFuture<'static, Result<ByteStream, ClusterError>>,
 }
 
@@ -67,7 +67,8 @@ pub(super) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
     run.finish(Command::RecordVmSnapshot(Box::new(record))).await
 }
 
-/// One image for each volume. Whatever would be refused later is refused before the guest is frozen.
+/// Describes one image for each volume. Runs the checks now, so that the guest is not frozen for a snapshot
+/// that would be refused.
 fn images(run: &Run, work: &SnapshotVm, sources: &[SourceVolume]) -> Result<Vec<About>, Problem> {
     let call = &run.call;
     if !call.state.vm_snapshot(work.vm, &work.name).is_empty() {

@@ -13,7 +13,7 @@ pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
     run.call.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
     let order: StepDatabase = open(run.call.cluster(), work.project, &work.parameters)?;
     let database = order.database.to_string();
-    // The order and its mark in the record are one commit, so no later attempt repeats it.
+    // The same commit starts the upgrade and marks it in the record, so a later attempt never repeats it.
     if run.record().is_none_or(|it| it.upgraded.is_none()) {
         run.commit(Command::StepDatabase(Box::new(order))).await?;
     }

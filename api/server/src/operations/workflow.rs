@@ -25,17 +25,18 @@ use crate::{
     v1::{OperationReport, Problem},
 };
 
-/// How long to wait for the keys, which a restarted server gets from the others within seconds.
+/// How long to wait for the encryption keys, which a restarted server gets from the other servers within
+/// seconds.
 const UNLOCKED_WITHIN_S: u32 = 120;
 
-/// The form in which an operation's record holds a value.
+/// Encodes a value for an operation's record, encrypted with the project's key if there is one.
 pub async fn seal(
     cluster: &dyn Cluster,
     project: Option<ProjectId>,
     value: &(impl Serialize + Sync),
 ) -> Result<String, Problem> {
     let json = json!(value).to_string();
-    // Work on a server has no tenant's data, and must also run while the city is locked.
+    // Do not encrypt: work on a server has no tenant data, and must also run while the city is locked.
     if project.is_none() {
         return Ok(json);
     }
@@ -146,7 +147,7 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
             push.project = Some(project.to_string());
             let name =
                 Name::new(&push.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
-            // Listing the package among the files keeps it alive during a long import.
+            // List the package among the operation's files, so that it is not deleted during a long import.
             let files =
                 push.change.package.iter().filter_map(|id| archive(call, Some(project), id).ok()).collect();
             Workflow {
@@ -183,7 +184,7 @@ pub(super) fn on_database(
     if login.user.is_some() && login.password.is_none() {
         return Err(Problem::invalid_field("password", "is needed"));
     }
-    // The client programs would take these as options or as a connection string.
+    // Refuse names that the database's client programs would parse as options or as a connection string.
     if login.database.as_ref().is_some_and(|it| it.starts_with('-') || it.contains(['=', '`', '"', '/'])) {
         return Err(Problem::invalid_field("database", "is not the name of a database"));
     }

@@ -55,7 +55,8 @@ impl Evidence {
         })
     }
 
-    /// The worst result of a service's dependencies and probes. Among equals the first counts: causes precede their effects.
+    /// Returns the worst result among a service's dependencies and probes. On a tie the first wins, so a
+    /// cause is reported instead of its effect.
     pub(super) fn result_of(&self, state: &State, service: &Service) -> ProbeResult {
         let dependencies = service.dependencies.iter().map(|dependency| {
             let found = self.result_of(state, dependency);
@@ -71,7 +72,8 @@ impl Evidence {
         let problems = dependencies.chain(own).filter(|found| found.state != Working);
         match problems.min_by_key(|found| (found.needs_upgrade, found.state)) {
             None => result(Working, ""),
-            // A share that reports its usage has started.
+            // Report a new service as starting, unless it is a share that reports its usage, which proves
+            // that it has started.
             Some(worst) if service.is_new && !worst.needs_upgrade && self.usage_of(service).is_none() => {
                 result(Starting, worst.reason)
             }

@@ -91,7 +91,7 @@ impl<'a> Prober<'a> {
         Self { cluster, state, recency, silent: down.collect(), lost: BTreeSet::new() }
     }
 
-    /// Adds what is known about the nodes at this moment.
+    /// Adds the current knowledge about which nodes are reachable.
     pub(crate) fn knowing(
         mut self,
         contacts: &BTreeMap<NodeId, Contact>,
@@ -107,7 +107,8 @@ impl<'a> Prober<'a> {
     pub(crate) async fn check(&self, services: Vec<Service>) -> Vec<Checked> {
         let probes = services.iter().flat_map(Service::all_probes).cloned().collect();
         let evidence = self.gather(probes).await;
-        // A node that is cut off reaches its own services, and their clients may not.
+        // Detect whether this node is cut off. It would still reach its own services, although their clients
+        // may not.
         let mut others = self.state.nodes_up().filter(|node| node.id != self.cluster.node()).peekable();
         let is_isolated = others.peek().is_some() && others.all(|node| self.silent.contains(&node.id));
         let check = |service: Service| {
@@ -145,7 +146,7 @@ impl<'a> Prober<'a> {
         targets.into_iter().map(|target| (node, target)).zip(outcomes).collect()
     }
 
-    /// Runs probes on a node. An error is the outcome of all targets.
+    /// Runs probes on a node. An `Err` is the outcome that applies to all targets.
     async fn outcomes(&self, node: NodeId, targets: &[Target]) -> Result<Vec<Outcome>, Outcome> {
         let name = node_reference(self.state, node).name;
         let no_answer = Outcome::Unknown(format!("{name} does not answer"));

@@ -63,7 +63,7 @@ fn application(state: &State, app: AppRecord<'_>, now: Timestamp) -> Option<Serv
     }
     let with = |probes| service(ServiceKind::Application, app.resource, probes);
     let Some(live) = app.status.live else {
-        // An application whose first release has failed has never had clients.
+        // Do not report an application whose first release has failed as down: it has never had clients.
         return app
             .status
             .next
@@ -136,11 +136,11 @@ fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Servic
         !spec.may_be_alone() && status.primary.is_some() && status.confirmed().next().is_none();
     let is_young = now.since_ms(resource.created_at) < STARTED_WITHIN_MS;
     let phase = status.primary.and_then(|node| status.members.get(&node)).map(|member| member.phase);
-    // A restore takes as long as its data needs.
+    // A restore has no time limit, because its duration depends on the data.
     let is_being_restored = spec.from.is_some() && phase == Some(MemberPhase::Starting);
     let is_being_created =
         if status.generation == 0 { is_young || is_being_restored } else { is_young && awaits_replica };
-    // Replicas fail to copy their primary until it has started.
+    // Look only at the primary's phase, because replicas report failures until the primary has started.
     let is_new = is_being_created && phase != Some(MemberPhase::Failing);
     Some(Service { is_new, ..service(ServiceKind::Database, resource, probes) })
 }
@@ -186,7 +186,7 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
         None if fill.is_some() => Err("its disks are being restored".into()),
         None => Err(status.message.clone().unwrap_or_else(|| "its guest is not running".into())),
     };
-    // A VM that restarts in place after a failure has no new order to execute, and is down meanwhile.
+    // Only a requested start counts as starting. A VM that restarts in place after a failure counts as down.
     let is_requested = status.observed_generation < vm.generation && status.failures == 0;
     let is_starting = is_requested && status.phase != VmPhase::Crashed && age_ms < STARTED_WITHIN_MS;
     Some(Service {
@@ -200,7 +200,7 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     })
 }
 
-/// Any server may have a schedule's folder.
+/// Plans probes of a schedule's backup folder, which may be on any server.
 pub(crate) fn folder(state: &State, schedule: &BackupSchedule) -> Vec<Probe> {
     let target = Target::Folder { path: schedule.folder.clone(), repository: schedule.repository };
     state.nodes_up().map(|node| (node.id, target.clone())).collect()

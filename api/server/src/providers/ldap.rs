@@ -31,7 +31,8 @@ const ATTRIBUTES: &[&str] = &[
 pub(crate) struct Entry(SearchEntry);
 
 impl Entry {
-    /// Returns an attribute's values. A binary value that happens to be UTF-8 is found among the text values.
+    /// Returns an attribute's values, both text and binary. A binary value that happens to be UTF-8 arrives
+    /// among the text values.
     fn values(&self, name: &str) -> Vec<&[u8]> {
         let texts = self.0.attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
         let binary = self.0.bin_attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
@@ -101,12 +102,12 @@ pub(crate) struct Connection {
     base: String,
     group_base: String,
     user_filter: String,
-    /// The groups that have a role.
+    /// The LDAP groups that are mapped to a role.
     mapped: BTreeSet<String>,
 }
 
 impl Connection {
-    /// Uses the first server that works.
+    /// Connects to the first LDAP server that works.
     pub(crate) async fn open(provider: &Opened) -> Result<Self, String> {
         let mut errors = Vec::new();
         for url in &provider.settings.urls {
@@ -118,7 +119,7 @@ impl Connection {
         Err(errors.join("; "))
     }
 
-    /// Describes each successful step in `steps`.
+    /// Connects to one server, and appends a description of each successful step to `steps`.
     pub(crate) async fn open_at(
         provider: &Opened,
         url: &str,
@@ -172,7 +173,7 @@ impl Connection {
     }
 
     async fn bind(&mut self, dn: &str, password: &str) -> Result<bool, String> {
-        // Servers treat this as an anonymous bind, and report success.
+        // Refuse an empty password, because servers treat it as an anonymous bind and report success.
         if password.is_empty() || password.contains('\0') {
             return Ok(false);
         }
@@ -196,7 +197,8 @@ impl Connection {
         search(&mut self.ldap, &self.base, Scope::Subtree, &filter, ATTRIBUTES).await
     }
 
-    /// The only person with this account name, `DOMAIN\name` or principal name; otherwise, with this mail address.
+    /// Finds the one person with this account name, `DOMAIN\name` or principal name, or failing that, with
+    /// this mail address.
     pub(crate) async fn find(&mut self, typed: &str) -> Result<Option<Entry>, String> {
         let name = ldap_escape(typed.split_once('\\').map_or(typed, |(_, name)| name));
         if name.is_empty() {
@@ -288,8 +290,9 @@ impl Connection {
         self.unambiguous(groups, &seen).await
     }
 
-    /// A `cn` need not be unique, so a name counts only for a member of all groups that have it. For a mapped name that is an error,
-    /// because a person who loses the last role also loses their API tokens.
+    /// Drops ambiguous groups. A `cn` need not be unique, so a group name counts only if the person is in all
+    /// groups of that name. If the name is mapped to a role, this is an error instead, because a person who
+    /// loses their last role also loses their API tokens.
     async fn unambiguous(
         &mut self,
         mut groups: Vec<Entry>,
@@ -317,7 +320,7 @@ impl Connection {
     }
 }
 
-/// `Ldap::search` omits referrals.
+/// Runs a search. The result has no referrals, because `Ldap::search` omits them.
 async fn search(
     ldap: &mut Ldap,
     base: &str,

@@ -39,8 +39,8 @@ use crate::{
     v1::Problem,
 };
 
-/// Maximum number of concurrent logins on one node, so that a silent directory cannot occupy all of the API's
-/// requests.
+/// Maximum concurrent directory logins on one node, so that an unresponsive directory cannot use up all of
+/// the API's request slots.
 const LOGINS_MAX: usize = 64;
 /// Timeout of a login, which is below the time limits of the API and the router.
 const LOGIN_WITHIN: Duration = Duration::from_secs(18);
@@ -56,7 +56,8 @@ impl Default for Limits {
     }
 }
 
-/// Bounds the number and the duration of the exchanges that unauthenticated clients cause.
+/// Runs an exchange with a login provider, with limits on concurrency and duration, because unauthenticated
+/// clients can trigger it.
 pub(crate) async fn limited<T>(
     server: &Server,
     work: impl Future<Output = Result<T, Problem>>,
@@ -70,7 +71,7 @@ pub(crate) async fn timed<T>(work: impl Future<Output = Result<T, Problem>>) -> 
     timeout(LOGIN_WITHIN, Box::pin(work)).await.map_err(late)?
 }
 
-/// A provider with its secret in the clear.
+/// A login provider with its secret decrypted.
 pub(crate) struct Opened {
     pub name: Name,
     pub settings: Provider,
@@ -90,7 +91,7 @@ impl Opened {
         Self::new(server, name, stored)
     }
 
-    /// Logs the cause, which is not for unauthenticated clients.
+    /// Returns a generic error, and only logs the cause, which unauthenticated clients must not see.
     pub(crate) fn unavailable(&self, cause: &str) -> Problem {
         let name = &self.name;
         tracing::warn!(directory = %name, cause, "a login could not be checked");
@@ -205,7 +206,7 @@ async fn bind(
 ) -> Result<Account, Problem> {
     let account = connection.account(entry, server.shared.cluster.now()).await;
     let account = account.map_err(|it| provider.unavailable(&it))?.ok_or_else(login_failed)?;
-    // The directory counts failures for each account, under any of its names and from any address.
+    // Throttle by account, not by typed name or address, because that is how the directory counts failures.
     let (binds, anywhere) = (&server.shared.providers.binds, IpAddr::from(Ipv4Addr::UNSPECIFIED));
     binds.attempt(&account.subject, anywhere).map_err(|wait| too_many("failed logins as this user", wait))?;
     if !connection.accepts_password(entry, password).await.map_err(|it| provider.unavailable(&it))? {

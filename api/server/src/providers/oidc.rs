@@ -196,13 +196,14 @@ impl Issuer {
         }
     }
 
-    /// Redeems a code that does not exist. Most providers check the client's secret first.
+    /// Tests the client secret by redeeming a code that does not exist. Most providers check the secret
+    /// first.
     pub(crate) async fn check_client(&self, redirect_uri: &str) -> Result<(), String> {
         let grant = [("grant_type", "authorization_code"), ("code", "test"), ("redirect_uri", redirect_uri)];
         self.tokens(&grant).await.map(drop)
     }
 
-    /// Returns the person, and the refresh token or an empty text.
+    /// Redeems an authorization code. Returns the person, and the refresh token or an empty string.
     pub(crate) async fn redeem(
         &self,
         redirect_uri: &str,
@@ -226,7 +227,8 @@ impl Issuer {
         if groups.is_empty() && !claims["_claim_names"]["groups"].is_null() {
             return Err("the person has too many groups for an ID token. Use app roles".into());
         }
-        // Entra ID's `sub` changes with the client. Its issuer contains the tenant.
+        // Do not identify Entra ID users by `sub`, which differs for each client. Entra's issuer contains the
+        // tenant.
         let issuer = text(&claims, &["iss"]);
         let id: &[&str] =
             if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
@@ -249,9 +251,9 @@ impl Issuer {
         Ok(())
     }
 
-    /// The person's current groups, from a new ID token that TLS authenticates, or `None` if the provider
-    /// does not vouch for the person. A new access token alone proves nothing, because glewlwyd also issues
-    /// one for a disabled person.
+    /// Fetches a new ID token, authenticated by TLS, and returns the person's current groups. Returns `None`
+    /// if the provider no longer vouches for the person. A new access token alone proves nothing, because
+    /// glewlwyd also issues one for a disabled person.
     pub(crate) async fn refresh(&self, token: &str) -> Result<Option<BTreeSet<String>>, String> {
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
         let claims = self.tokens(&grant).await?.ok().and_then(|tokens| claims_of(&tokens));

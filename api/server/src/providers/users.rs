@@ -14,7 +14,7 @@ use crate::{Code, Server, v1::Problem};
 
 /// Commit timeout, longer than an election takes.
 const COMMIT_WITHIN: Duration = Duration::from_secs(5);
-/// Maximum length of a user name's stem, which leaves space for a number.
+/// Maximum length of a generated user name before its numeric suffix.
 const STEM_BYTES_MAX: usize = 50;
 
 /// A free user name that resembles the login: `joão.simões@town.example` becomes `joao.simoes`.
@@ -51,7 +51,7 @@ fn has_same_roles(state: &State, provider: &Opened, account: &Account, user: &Us
     user.city_roles == city_roles && user.grants == grants
 }
 
-/// The command that brings a user up to date, unless they are.
+/// Returns the command that updates a user from the directory account, or `None` if nothing has changed.
 fn update(state: &State, provider: &Opened, account: &Account, id: UserId) -> Option<ChangeLogins> {
     let (link, person) = (provider.link(account), account.person.clone());
     let name = match state.tenancy.users.get(&id) {
@@ -68,7 +68,8 @@ fn update(state: &State, provider: &Opened, account: &Account, id: UserId) -> Op
     Some(ChangeLogins::Sync { user: id, name, account: link, person, version: provider.settings.version })
 }
 
-/// The enabled user of an authenticated account, and a state that has this user. An account without a role gets no user.
+/// Finds or creates the enabled user of an authenticated account, and returns it with a state that includes
+/// it. An account without a role gets no user.
 pub(crate) async fn admit(
     server: &Server,
     state: &Arc<State>,
@@ -128,7 +129,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
     let mut connection = Connection::open(&provider).await?;
     let mut outcome = Ok(());
     for (user, link) in state.users_of_provider(&provider.name) {
-        // A departed user who returns is enabled by the next login.
+        // Skip disabled users. One who returns to the directory is enabled again at their next login.
         if !user.enabled {
             continue;
         }
@@ -136,7 +137,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
             Ok(Some(account)) => update(state, &provider, &account, user.id),
             Ok(None) => Some(ChangeLogins::Leave { user: user.id, version: provider.settings.version }),
             Err(error) => {
-                // One unreadable account must not hide the others, but a lost connection ends the round.
+                // Continue after an unreadable account, but end the round if the connection is lost.
                 connection.check_bases().await?;
                 outcome = Err(error);
                 None

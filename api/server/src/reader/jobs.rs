@@ -17,13 +17,13 @@ use crate::{problem::shown, v1};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Job {
-    /// Gives an [`Analysis`] of the input. `apps` are the project's, by name.
+    /// Returns an [`Analysis`] of the input. `apps` are the project's applications, by name.
     Analyse { file_name: String, flags: Box<Settings>, apps: BTreeMap<String, v1::App> },
-    /// Writes the input in the form that servers accept, without the `dump`, and gives its [`Plan`].
+    /// Writes the input in the form that servers accept, without the `dump`, and returns its [`Plan`].
     Pack { file_name: String, flags: Box<Settings>, before: Option<Box<v1::App>>, dump: Option<String> },
-    /// Writes the dump at this path of the input, and gives its size.
+    /// Extracts the dump at `path` from the input, and returns its size.
     ExtractDump { file_name: String, flags: Box<Settings>, path: String },
-    /// Gives the private files that a stored package serves.
+    /// Returns the private files that a stored package would serve to the public.
     FindExposed { program: Box<Program> },
     /// Returns the [`v1::OvfContents`].
     ReadDescriptor(v1::OvfRead),
@@ -63,7 +63,8 @@ impl Job {
                 let mut dumps = prepared.package.dumps();
                 let prepared = prepared.with_compose(before)?;
                 if prepared.is_composed() {
-                    // An import would take a mounted script away from its service.
+                    // Do not offer SQL files that a service mounts as dumps: importing one would remove it
+                    // from the package.
                     let mounted = prepared.package.dumps();
                     dumps.retain(|it| !mounted.contains(it));
                 }

@@ -132,11 +132,11 @@ async fn in_child(program: Program, order: Order, files: Files) -> Result<String
     theirs.set_nonblocking(false)?;
     let stdio = |file: Option<File>| file.map_or_else(Stdio::null, Stdio::from);
     let mut command = tokio::process::Command::from(program()?);
-    // The allocator would reserve a GiB before the limit is set.
+    // Shrink mimalloc's arena, or it would reserve a GiB before the memory limit is set.
     command.arg(COMMAND).env("MIMALLOC_ARENA_RESERVE", "32MiB").kill_on_drop(true);
     command.stdin(stdio(files.input)).stdout(OwnedFd::from(theirs)).stderr(stdio(files.output));
     let mut child = command.spawn()?;
-    // `command` still holds the child's end of the socket.
+    // Drop `command` to close our copy of the child's end of the socket.
     drop(command);
     socket.write_all(&order).await?;
     socket.shutdown().await?;

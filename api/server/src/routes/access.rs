@@ -72,13 +72,14 @@ pub(super) async fn authenticate(
                 return Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose));
             }
             Err(problem) if user.is_none_or(|user| user.external.is_some()) => {
-                // With the original code, the audit log would report an unknown user.
+                // Record the failure as `Forbidden`. With the original code, the audit log would report an
+                // unknown user.
                 let recorded = Problem::new(Code::Forbidden, problem.detail.clone());
                 attempts::login(server, user, &login.user, address, Some(&recorded)).await;
                 return Err(problem);
             }
-            // The name may be a local user's mail address, or the name that the city gave to a directory's
-            // user.
+            // Fall back to the city's own users: the name may be a local user's mail address, or the name
+            // that the city gave to a directory user.
             Ok(None) | Err(_) => {}
         }
     }
@@ -156,7 +157,8 @@ async fn conclude<'a>(
     };
     attempts::login(server, user, &login.user, address, checked.as_ref().err()).await;
     let (user, standing) = checked?;
-    // A city's time does not advance between its changes, and a token's age counts from it.
+    // Read the state again, to include this login's own entries. A token's age counts from the state's time,
+    // which advances only with changes.
     let later = server.shared.cluster.read(Consistency::Stale).await?.state;
     let is_same = |it: &User| {
         (it.tokens_valid_from, &it.totp) == (user.tokens_valid_from, &user.totp) && user.totp.is_some()
@@ -185,7 +187,8 @@ pub(crate) async fn check_password(
     let (throttle, passwords) = (&server.shared.throttle, &server.shared.passwords);
     let throttled = |wait| too_many("failed logins as this user from this address", wait);
     throttle.check(name, address).map_err(throttled)?;
-    // An attempt counts as failed until it succeeds. It is counted in its turn, so that logins that only wait throttle nobody.
+    // An attempt counts as failed until it succeeds. Count it only once it has a hashing slot, so that logins
+    // which are merely queued throttle nobody.
     let turn = passwords.turn(address).await?;
     throttle.attempt(name, address).map_err(throttled)?;
     if !passwords.verify(&turn, hash, password).await? {

@@ -34,7 +34,7 @@ impl Call {
         }
     }
 
-    /// Opens a request for what was refused, and returns the problem that names it.
+    /// Creates an approval request for the refused action, and returns a problem that names the request.
     pub(crate) async fn unapproved(&self, need: ApprovalNeed) -> Problem {
         let problem = Problem::from(Rejection::ApprovalNeeded { need: Box::new(need.clone()) });
         if matches!(self.identity, Identity::Visitor(_)) {

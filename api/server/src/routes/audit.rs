@@ -147,7 +147,8 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
         Err(problem) if !query.deleted => problem,
         Ok(_) | Err(_) => Problem::not_found("deleted project", text),
     };
-    // The roles of the project's members were deleted with it.
+    // Only city-wide roles can read a deleted project's entries, because its members' roles were deleted with
+    // it.
     if !call.allowed(Action::AuditRead, Scope::City) {
         return Err(unknown);
     }
@@ -182,7 +183,7 @@ fn name_deleted_projects(items: &mut [v1::AuditEntry], queried: &[(ProjectId, St
     }
 }
 
-/// Every condition that leaves entries out of an export.
+/// Describes each filter condition that leaves entries out of an export.
 fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)]) -> Vec<String> {
     let projects: Vec<_> = projects.iter().map(|(id, name)| format!("{name} ({id})")).collect();
     let conditions = [
@@ -198,7 +199,8 @@ fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)])
     conditions.into_iter().flatten().collect()
 }
 
-/// The metadata of an export. A server signs nothing from files that were altered.
+/// Builds the metadata of an export. Fails if the audit files were altered, because a server must not sign
+/// their contents.
 fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1::AuditExport>, Problem> {
     let node = view::node_reference(&call.state, call.cluster().node());
     if let Some(fault) = check.changed.first() {
@@ -220,7 +222,8 @@ fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1
     }))
 }
 
-/// The gaps that all nodes have, as far as the city has written those entries.
+/// Returns the ranges of audit entries that all nodes lack, ignoring those from before the city's log was
+/// complete.
 fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
     let Some(after) = state.audit.complete_after.filter(|_| checks.len() == state.nodes.len()) else {
         return Vec::new();

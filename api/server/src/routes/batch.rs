@@ -28,7 +28,8 @@ use crate::{
     v1::{self, BATCH_CHANGES_MAX, BODY_BYTES_MAX, Batch, Change, Problem},
 };
 
-/// Executes the changes through all other routes, without the [frame](crate::frame) that the batch has.
+/// Executes a batch's changes through the other routes, without the [middleware](crate::frame) that the batch
+/// itself has passed.
 #[derive(Clone)]
 pub(crate) struct Many {
     pub(crate) server: Server,
@@ -39,7 +40,8 @@ pub(crate) struct Many {
 /// other.
 const LINES: &str = "application/x-ndjson";
 
-/// Number of changes that count as one request. Each needs a few KiB, and they share one body.
+/// Number of changes that count as one request against the concurrency limit. Each needs a few KiB, and they
+/// share one body.
 const CHANGES_A_PLACE: usize = 8;
 
 /// Make many changes at once. The response has one line for each.
@@ -80,7 +82,7 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
         if let Poll::Ready(lines) = under_way.poll_next_unpin(context) {
             return Poll::Ready(lines.map(|lines| Ok::<_, Infallible>(lines.concat())));
         }
-        // By the end of this poll all changes have been proposed, and their results follow soon.
+        // Send the proposals that the changes have just queued. Their results follow soon.
         let _ = carried.as_mut().poll(context);
         limit.as_mut().poll(context).map(|()| None)
     });

@@ -79,7 +79,7 @@ pub(crate) async fn screen(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Answer {
     let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
-    // Below that level, the audit log cannot record the access.
+    // Below this format level, the audit log cannot record the access.
     call.needs_level(Level::THIRD)?;
     let state = &call.state;
     call.look(Access::Screen, Subject::Vm(vm)).await?;
@@ -119,7 +119,7 @@ pub(crate) async fn connect(
     Ok(relayed(&call, connection, admitted))
 }
 
-/// A requested WebSocket, and its permit among the open ones.
+/// An authorised WebSocket request, with its slot in the limit on open WebSockets.
 pub(crate) struct Admitted {
     upgrade: WebSocketUpgrade,
     place: OwnedSemaphorePermit,

@@ -75,7 +75,7 @@ pub(crate) async fn add_disk(
     let san = named_san.or_else(|| Name::new(DEFAULT_SAN).ok().filter(|_| is_lun && !has_san));
     let size_mib = seen.size_mib;
     call.commit(Command::AddDisk(Box::new(AddDisk { node, disk, seen, san }))).await?;
-    // The state learns of a growth from the node's next report.
+    // Report the new size now, because the state learns of a disk's growth only from the node's next report.
     call.created(&v1::Disk { size_mib, ..shown(&call, node, disk)? })
 }
 

@@ -11,7 +11,7 @@ use crate::{
     view,
 };
 
-/// If several erased projects had the same name, uses the last one.
+/// Returns a project's erasure report. If several erased projects had the same name, uses the last one.
 fn statement(call: &Call, text: &str) -> Result<v1::ProjectErasure, Problem> {
     let is_named = |id: &ProjectId, it: &ProjectErasure| match text.split_once('/') {
         Some((department, name)) => (it.department.as_str(), it.name.as_str()) == (department, name),

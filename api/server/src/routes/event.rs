@@ -139,7 +139,7 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     number.map(Some).ok_or_else(|| Problem::invalid_field("Last-Event-ID", "is not a sequence number"))
 }
 
-/// The start position of a watch, and the frame that announces it.
+/// The start position of a watch, and the first frame, which reports that position to the client.
 struct Position {
     next: u64,
     frame: String,
@@ -167,7 +167,7 @@ struct Watcher {
     wanted: EventFilter,
     applied: watch::Receiver<u64>,
     next: u64,
-    /// Deadline for the next message, if only a keep-alive.
+    /// When the next message is due. Without an event, a keepalive is sent.
     silent_until: Instant,
     _place: OwnedSemaphorePermit,
 }

@@ -26,8 +26,8 @@ use crate::{
 /// Timeout, so that a hung node does not hide the records of the others.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 const ASKED_AT_ONCE: usize = 64;
-/// Delay after which a step counts as recorded. Nodes sample when a step ends, and a step that only some have
-/// recorded would look like a drop in load.
+/// Delay after which a time step counts as recorded. Nodes sample when a step ends, and a step that only some
+/// of them have recorded would look like a drop in load.
 const RECORDED_AFTER_S: u64 = 4;
 
 /// The load of the city, a node, a VM, a volume, a database or an application over time.

@@ -144,7 +144,7 @@ fn id_taken() -> Problem {
 
 /// The image, with the reason why it would not boot if this node has its data.
 async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1::Image, Problem> {
-    // A volume may hold only data, and its owner knows that.
+    // Skip the boot check for an image of a volume, which may hold only data, as its owner knows.
     let found = if about.volume.is_none() { call.cluster().firmware(id).await } else { None };
     let (_, boot_obstacle) = firmware(about.firmware.map(stated_firmware), found, call.state.level);
     Ok(v1::Image {
@@ -173,7 +173,8 @@ pub(crate) fn readable_volume(call: &Call, name: &str, project: Option<&str>) ->
     Ok(volume.id)
 }
 
-/// With a checksum, the last piece of a body that has another digest is replaced by an error, so nothing is stored.
+/// Stores an uploaded image. If a checksum was given and does not match, the body's last piece is replaced by
+/// an error, so nothing is stored.
 async fn take_body(
     call: &Call,
     id: ImageId,
@@ -264,7 +265,8 @@ pub(crate) async fn change_image(
     let project = |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|it| it.id));
     for text in &body.share_with {
         let project = project(text)?;
-        // Only a project's own members decide that its names may resolve to another project's image.
+        // The share stays pending unless the caller also manages that project's images: only its members may
+        // let its names resolve to another project's image.
         let membership = match call.allowed(Action::ImageManage, Scope::Project(project)) {
             true => Membership::Accepted,
             false => image.settings.members.get(&project).copied().unwrap_or(Membership::Pending),
@@ -314,7 +316,7 @@ pub struct About {
 }
 
 impl About {
-    /// Creates the image of a snapshot in a volume's replicas.
+    /// Returns the command that creates an image from a snapshot stored in a volume's replicas.
     pub fn claim(self, volume: ResourceId, snapshot: ImageId) -> Command {
         let Self { id, project, name, visibility } = self;
         let (pending, changes) = (Pending::InReplicas, vec![ImageChange::Snapshot { volume, id: snapshot }]);

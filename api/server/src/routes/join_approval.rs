@@ -56,8 +56,8 @@ pub(crate) async fn approve_join(mut call: Call, Body(body): Body<v1::JoinApprov
     call.ok(&view::applicant(call.made(applicant)?))
 }
 
-/// Finds a waiting server. It chooses its own name, so a name counts only if exactly one server has it, and
-/// an ID is never treated as a name.
+/// Finds a server that awaits approval. Servers choose their own names, so a name counts only if exactly one
+/// server has it, and an ID is never treated as a name.
 fn find(call: &Call, text: &str) -> Result<ApproveJoin, Problem> {
     let (id, now) = (text.parse().ok(), call.cluster().now());
     let is_usable = |token: &&JoinToken| token.used.is_none() && token.expires_at > now;

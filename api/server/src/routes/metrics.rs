@@ -155,7 +155,7 @@ fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>
     for node in state.nodes.values() {
         let Some(said) = live.get(&node.id) else { continue };
         if let Some(software) = &said.software {
-            // Values of labels are written as they are.
+            // Label values are not escaped on output, so replace the special characters here.
             let labels = vec![
                 ("node", node.profile.name.to_string()),
                 ("version", software.replace(['"', '\\', '\n'], "_")),

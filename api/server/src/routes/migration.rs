@@ -58,7 +58,8 @@ fn destination(call: &Call, vm: &Vm, wanted: Option<&str>) -> Result<NodeId, Pro
             "to",
             call.state.find_node(text).map(|node| node.id).ok_or_else(|| Unusable::missing("node", text)),
         ),
-        // The state refuses it, or recognises a repeated request.
+        // Reuse the running migration's destination. The state then refuses the request, or recognises it as
+        // a retry.
         (None, Some(migration)) => Some(migration.to),
         (None, None) => {
             let refusal = |why: String| Unusable::from(format!("{} cannot move live: {why}", vm.spec.name));

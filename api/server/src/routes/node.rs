@@ -142,7 +142,8 @@ pub(crate) async fn restart(
     shown(&call, node)
 }
 
-/// Only the node has its mail queue, and it delivers nothing after its removal. A node that is down may never return.
+/// Refuses to remove a node with queued mail, which only that node has, and would never deliver. A node that
+/// is down is exempt, because it may never return.
 async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&id).filter(|it| it.is_up() && knows(it, Level::FOURTH)) else {
         return Ok(());

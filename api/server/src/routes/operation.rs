@@ -86,7 +86,8 @@ pub(crate) async fn start_operation(
         work.wait_s = query.wait_s.unwrap_or(0);
         workflow::attach_files(&call, &mut request, &mut work)?;
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
-        // The error of an operation that has failed at once is in its record.
+        // Return the error only if no operation was recorded. One that failed immediately has the error in
+        // its record.
         if call.state.operations.get(id).is_none() {
             started?;
         }

@@ -126,7 +126,8 @@ pub(super) fn changed_proxy(
     }
     let mut proxy = before.unwrap_or_default();
     let url = invalid.take("outbound_proxy.url", proxy_url(change.url.as_deref().unwrap_or(&proxy.url)))?;
-    // A new address must not receive a password that its author does not know.
+    // Drop the login when the URL changes, so that a caller cannot have a password that they do not know sent
+    // to their own server.
     if url != proxy.url {
         (proxy.url, proxy.login) = (url, None);
     }
@@ -171,8 +172,8 @@ fn hosts(list: &[String]) -> Result<Vec<String>, String> {
     list.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).map(read).collect()
 }
 
-/// Returns `None` for an empty text. Every tenant can read the proxy's CA, and Squid stores it in one file
-/// with its key.
+/// Validates the proxy's CA certificate; returns `None` for an empty text. It must not contain a key: every
+/// tenant can read it, and Squid stores the CA and its key in one file.
 fn authority(pem: &str) -> Result<Option<String>, &'static str> {
     if pem.is_empty() {
         return Ok(None);

@@ -81,7 +81,8 @@ async fn probe(call: &Call, service: Option<Service>) -> Answer {
         .map_or_else(|| result(ServiceState::Stopped, "it is not meant to be running"), |it| it.result))
 }
 
-/// Marks the running VMs that wait for a disk. Lists are frequent, so only a full disk or a damaged block causes probes.
+/// Marks the running VMs that are blocked on a disk. VM lists are requested often, so nodes are probed only
+/// if there is a full disk or a damaged block.
 pub(super) async fn mark_blocked(call: &Call, vms: &mut [v1::Vm]) {
     let (state, cluster) = (&call.state, call.cluster());
     let is_running = |vm: &&v1::Vm| vm.phase == v1::VmPhase::Running && !vm.node_down;

@@ -221,7 +221,8 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     let name = invalid.name("name", text);
     let mut provider = merged(&call, before.clone(), &body, &mut invalid);
     validate(&mut provider, &mut invalid);
-    // A stored secret must not be sent to a server of the caller's choice.
+    // Require the secret again if the server changes, so that a caller cannot have the stored secret sent to
+    // a server of their choice.
     let is_same_server = provider.urls == before.urls && provider.ca == before.ca;
     let has_secret = body.secret.as_ref().map_or(is_same_server, |it| secret::is_clear(it.as_bytes()));
     invalid.check(has_secret, "secret", "is needed for a new URL or CA");

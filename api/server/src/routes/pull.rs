@@ -31,15 +31,16 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// Number of chunks in transit at once, which fills a 1 Gbit/s link to another country.
+/// Number of chunks fetched concurrently, which is enough to fill a 1 Gbit/s link to another country.
 const AHEAD: usize = 4;
-/// A copy waits this long for the other city, and continues at the same piece. An operation fails after 15 minutes without data.
+/// How long a copy waits for an unreachable city before giving up; it then resumes at the same chunk. This
+/// stays below the 15 minutes without data after which an operation fails.
 const OUTAGE_MAX: Duration = Duration::from_secs(14 * 60);
-/// How often a piece may fail for another reason.
+/// Maximum attempts for a chunk that fails for any other reason.
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
-/// Pause at the treaty's rate limit. It counts requests per minute, and a large image has more pieces than it
-/// allows.
+/// Pause after hitting the treaty's rate limit. The limit counts requests per minute, and a large image has
+/// more chunks than it allows.
 const PAUSE_AT_LIMIT: Duration = Duration::from_secs(20);
 
 /// A piece of an image: its list of chunks, or one of them, by digest.
@@ -54,7 +55,7 @@ pub(crate) async fn piece(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
-    // The image may be a snapshot, whose data only those who may read a volume may see.
+    // A private image may be a snapshot, so require the same permission as for reading a volume.
     if image.visibility == Visibility::Private {
         call.may(Action::ImageManage, Scope::Project(image.project))?;
     }
@@ -72,7 +73,7 @@ pub(crate) async fn piece(
         return Ok(call.stamp(list.into_response()));
     }
     call.may_read(scp_model::command::Access::Export, Subject::Image(image.id)).await?;
-    // Serve no other chunk from the store.
+    // Serve only this image's chunks, not any chunk in the store.
     if !chunks(&list).any(|chunk| chunk == wanted) {
         return Err(not_of_it());
     }
@@ -154,7 +155,8 @@ pub(crate) async fn take(
     run.expect_bytes(about.size_bytes);
     let bytes = run.counted(Box::pin(source.contents(wanted)));
     let content = match about.format {
-        // The image may be a copy of a disk, whose guest can write any header.
+        // Do not detect the format of a raw image: it may be a copy of a disk, whose guest can write any
+        // header.
         v1::ImageFormat::Raw if !about.is_iso => call.cluster().take_disk(image, bytes).await?,
         v1::ImageFormat::Qcow2 | v1::ImageFormat::Raw => call.cluster().take_image(image, bytes).await?,
     };
@@ -164,7 +166,8 @@ pub(crate) async fn take(
     Ok(content)
 }
 
-/// The class that the copy keeps, unless it is public. It is checked before the other city sends any data.
+/// Returns the data class that the copy inherits, or `None` for public data. It is checked before the other
+/// city sends any data.
 fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Option<DataClass>, Problem> {
     let class = about.data_class.as_deref().map(str::parse::<DataClass>).transpose();
     let class = class.map_err(|_| broken("its data class is unknown here"))?;
@@ -187,7 +190,7 @@ fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Opti
     }
 }
 
-/// Whether the other city would give the same response again.
+/// Whether a retry is pointless, because the other city would give the same response.
 fn is_final(problem: &Problem) -> bool {
     [Code::NoTreaty, Code::NotFound, Code::DataForbidden].iter().any(|code| problem.code == code.text())
 }

@@ -223,7 +223,7 @@ pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Pro
     let period = view::Period { now, at, since: valid(since).map(|since| since.0) };
     let wanted = project.map(|project| project.id);
     let shows = |owner: Option<scp_model::ProjectId>| match owner {
-        // The city's log has every project's names and settings.
+        // Always show the city's own log, which holds every project's names and settings.
         None => true,
         Some(owner) => {
             wanted.is_none_or(|wanted| wanted == owner)

@@ -31,7 +31,7 @@ fn view(cookie: &str, expires_at: Timestamp) -> v1::Session {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create_session(State(server): State<Server>, request: Request) -> Answer {
     let (parts, body) = request.into_parts();
-    // Otherwise another site could log the browser in to an account of its own.
+    // Check the origin, or another site could log the browser in to an attacker's account.
     session::check_origin(&parts)?;
     let request = body::of_stranger(Request::from_parts(parts, body));
     let address = client_address(&request);

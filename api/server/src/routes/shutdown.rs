@@ -27,7 +27,8 @@ use crate::{
 /// Timeout for the quorum and for each node. All steps together take less than a client's attempt.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A call that is authenticated against the current state, or without a quorum against this node's.
+/// A call that works without a quorum: it is authenticated against the current state if possible, and
+/// otherwise against this node's.
 pub(crate) struct UrgentCall(Call);
 
 impl FromRequestParts<Server> for UrgentCall {

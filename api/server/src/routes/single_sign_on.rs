@@ -53,12 +53,13 @@ fn pending_cookie(pending: &str, lifetime_s: u32) -> HeaderValue {
     cookie.try_into().expect("it is printable ASCII")
 }
 
-/// Whether a text can follow `#` in the console's URL, and stand in a cookie.
+/// Whether a text is safe both after `#` in the console's URL and in a cookie.
 fn is_route(text: &str) -> bool {
     text.len() <= 512 && text.chars().all(|c| c.is_ascii_alphanumeric() || "/-_.%".contains(c))
 }
 
-/// A page for a browser. Its status is 200, because the frame turns every error status into JSON.
+/// Renders an error as a page for a browser. Its status is 200, because the middleware turns every error
+/// status into JSON.
 fn as_text(problem: Problem) -> Response {
     let lines = [Some(problem.detail), problem.reason, problem.remedy];
     let text = lines.into_iter().flatten().collect::<Vec<_>>().join("\n");

@@ -52,7 +52,7 @@ pub(crate) async fn enable_totp(
     Body(body): Body<v1::TotpEnable>,
 ) -> Answer {
     let user = managed(&call, &user)?.clone();
-    // The code of a repeated request may have expired.
+    // Recognise a retry before checking the TOTP code, which may have expired since.
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| shown(&call, user.id));
     }
@@ -80,7 +80,8 @@ pub(crate) async fn enable_totp(
         SetTotp { user: user.id, secret: Some(valid(secret)), recovery_codes: recovery_codes.clone(), step };
     call.commit(Command::SetTotp(set)).await?;
     let user = call.made(call.state.tenancy.users.get(&user.id))?;
-    // Another attempt with the same Idempotency-Key may have been first.
+    // Return the recovery codes only if they were stored: another attempt with the same `Idempotency-Key` may
+    // have won.
     let recovery_codes = if user.second_factor.recovery_codes == recovery_codes { codes } else { Vec::new() };
     call.one(Subject::User(user.id), &v1::User { recovery_codes, ..view::user(&call.state, user) })
 }

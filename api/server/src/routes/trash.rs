@@ -37,7 +37,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(protect_app))
 }
 
-/// The command for a deletion: `for_good`, unless the subject goes to the trash.
+/// Returns the command for a deletion: one that moves the subject to the trash, or else `for_good`.
 pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command) -> Command {
     let subject = scp_state::audit::subject_of(&for_good);
     let has_trash = !matches!(subject, Subject::Resource(key) if !key.kind.has_trash());
@@ -94,7 +94,7 @@ impl Call {
     }
 }
 
-/// The addresses in a spec: those outside, and those inside.
+/// Returns the external address and the internal addresses in a spec.
 fn addresses(spec: &Spec) -> (Option<String>, Vec<String>) {
     let (outside, inside) = match spec {
         Spec::FloatingIp(floating) => (floating.address, None),

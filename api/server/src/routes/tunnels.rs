@@ -28,7 +28,8 @@ pub(crate) async fn show_tunnels(call: Call) -> Answer {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChange>) -> Answer {
     call.may(Action::EncryptionManage, Scope::City)?;
-    // Below that level no node reports a key, and the commit says that the upgrade comes first.
+    // Skip the WireGuard check below this format level, where no node reports a key. The commit then fails,
+    // and asks for the upgrade.
     let is_switched_on = body.encrypted
         && call.state.level >= Level::THIRD
         && call.state.tunnel_encryption() != TunnelEncryption::On;

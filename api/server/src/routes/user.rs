@@ -133,7 +133,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     call.may(Action::UserManage, Scope::City)?;
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), UserId(call.made_id()));
-    // A mail address in place of the name fills its own field, and the name is derived from it.
+    // If the name is a mail address, store it as the mail address, and derive the name from it.
     let is_address = body.name.contains('@');
     let email = if is_address && body.email.is_empty() { &body.name } else { &body.email };
     let person = person(&mut invalid, &body.full_name, email);

@@ -30,7 +30,8 @@ const DAY_S: u64 = 24 * 3600;
 const KEEP_S: u64 = 30 * DAY_S;
 /// Maximum retention, the same as that of the audit log.
 const KEEP_S_MAX: u64 = 400 * DAY_S;
-/// A city may have both a vault and a backup target here. The target is exported, unless it is this far behind.
+/// If a city has both a vault and a backup target here, the target is exported, unless its backups are older
+/// by this much.
 const TARGET_BEHIND_MS_MAX: u64 = 2 * DAY_S * 1000;
 
 fn own(call: &Call, text: &str) -> Result<Name, Problem> {
@@ -46,7 +47,8 @@ fn hosted(call: &Call, text: &str) -> Result<(Name, NodeId), Problem> {
     known.map(|(node, name)| (name, node)).ok_or_else(missing)
 }
 
-/// The city's name and the most sensitive class of its treaty, if that allows backups.
+/// Returns the partner's name and the most sensitive data class that its treaty allows. Fails unless the
+/// treaty allows backups.
 pub(super) fn partner(call: &Call, text: &str) -> Result<(Name, DataClass), Problem> {
     let name = Name::new(text).map_err(|error| Problem::invalid_field("city", error.to_string()))?;
     let remedy = format!(

@@ -82,7 +82,8 @@ pub(crate) async fn create(
 ) -> Answer {
     let mut command = creation(&mut call, body)?;
     let id = command.id;
-    // A city of the first level has no networks or volumes: a VM that requests nothing special goes without them.
+    // A city at the first format level has no networks or volumes, so a VM that requests nothing special is
+    // created without them.
     if call.state.level < Level::RESOURCES {
         command
             .attachments
@@ -175,7 +176,7 @@ fn base_image(
     let has_cd = body.hardware.cdrom.as_ref().is_some_and(|image| !image.is_empty());
     let is_filled_later = body.power == v1::Power::Stopped && body.disk_mib.is_some();
     if body.boot_volume.is_some() || (body.image.is_empty() && (has_cd || is_filled_later)) {
-        // A flattened volume outlives its image.
+        // The image may be gone, because a flattened volume no longer needs it.
         return boot?.image.filter(|id| state.compute.images.contains_key(id));
     }
     let image = state.find_image(project, &body.image).map(|image| image.id);

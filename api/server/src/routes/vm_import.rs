@@ -89,7 +89,8 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
         if call.state.level < Level::FOURTH {
             notes = steps(&mut call, import).await?;
         } else {
-            // A task, because replication can take minutes, and the client has nothing left to contribute.
+            // Run in a separate task, so that it continues if the client disconnects: replication can take
+            // minutes, and needs nothing more from the client.
             let started = tokio::spawn(start(call, project, import)).await;
             call = started.map_err(|error| internal(&error.to_string()))??;
         }
@@ -147,7 +148,7 @@ struct NewVolume {
     order: v1::VolumeCreate,
 }
 
-/// For a clone, sets the request's disks to blank ones with the sizes of the source's.
+/// Plans a clone: sets the request's disks to blank ones with the sizes of the source VM's disks.
 fn plan_clone(
     call: &Call,
     project: ProjectId,
@@ -197,7 +198,7 @@ async fn use_snapshot(
     Ok(())
 }
 
-/// The volumes, that of the boot disk first. Sets the VM's firmware if only its image states it.
+/// Plans the volumes, the boot disk first. Also sets the VM's firmware, if only its image specifies one.
 fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<NewVolume>, Problem> {
     let (v1::VmImport { vm, disks, .. }, mut invalid) = (body, Invalid::default());
     let has_disk = !vm.image.is_empty() || vm.ephemeral_disk || vm.disk_mib.is_some();
@@ -220,9 +221,10 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
     }
     let volume = |(at, (disk, image)): (usize, (&v1::ImportedDisk, Option<&Image>))| {
         let id = match at {
-            // A VM that boots from any other volume cannot be restored from the trash.
+            // Use the root volume's id, because a VM that boots from any other volume cannot be restored from
+            // the trash.
             0 => root_volume_id(VmId(call.made_id())),
-            // A VM's volumes are listed by id.
+            // Number the ids consecutively, because a VM's volumes are listed in id order.
             _ => {
                 ResourceId::from_u128((derived(call.made_id(), &[b"disks"]).as_u128() & !0xffff) | at as u128)
             }
@@ -242,7 +244,7 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
     Ok(disks.iter().zip(images).enumerate().map(volume).collect())
 }
 
-/// Validates the VM by a trial with one blank disk as large as the volumes that are still to be created.
+/// Validates the VM by a dry run, with one blank disk as large as all volumes that are still to be created.
 fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolume]) -> Result<(), Problem> {
     let new = || volumes.iter().filter(|it| !call.state.resources.contains_key(&it.key));
     let disk_mib = new().filter_map(|it| it.order.size_mib).fold(0, u64::saturating_add).max(1);
@@ -264,7 +266,8 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
 pub(crate) async fn execute(run: &Run, work: &Workflow) -> Result<Value, Problem> {
     let import = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
     let notes = steps(&mut run.step(), import).await?;
-    // The client may be gone, and `scpctl operation show` prints no result.
+    // Also record warnings as notes, because the client may be gone, and `scpctl operation show` prints no
+    // result.
     notes.iter().filter(|it| it.starts_with("warning")).for_each(|it| run.say(it.clone()));
     Ok(json!({ "notes": notes }))
 }
@@ -302,7 +305,7 @@ async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Proble
     let (state, mut notes) = (call.state.clone(), Vec::new());
     for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {
         let Some(image) = volume.image.and_then(|id| state.compute.images.get(&id)) else { continue };
-        // A snapshot, as of a clone, has no unencrypted file.
+        // Skip a snapshot, such as a clone's, which has no unencrypted file to remove.
         if image.is_in_replicas() {
             continue;
         }

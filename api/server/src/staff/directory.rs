@@ -27,7 +27,8 @@ use crate::{
 const LIFETIME_MS: u64 = 10 * 3_600_000;
 /// Lifetime of a login that cannot be rechecked.
 const UNCHECKED_LIFETIME_MS: u64 = 5 * 60_000;
-/// Maximum size of a refresh token. A pass must fit a cookie after the token is encoded in Base64 twice.
+/// Maximum size of a refresh token. The signed login must still fit in a cookie after the token is
+/// Base64-encoded twice.
 const REFRESH_TOKEN_BYTES_MAX: usize = 1700;
 
 fn cipher(client_secret: &str) -> LessSafeKey {
@@ -88,8 +89,8 @@ async fn exchange<T>(
     providers::limited(server, logged).await.map_err(refusal)
 }
 
-/// Runs a recheck. It is exempt from the limit on logins, which a departed user could exhaust to feign an
-/// outage. The router bounds the number of rechecks.
+/// Rechecks a person with the directory. This is exempt from the limit on logins, which a departed user could
+/// exhaust to fake an outage. The router limits the number of rechecks.
 async fn rechecked<T>(
     provider: &Opened,
     work: impl Future<Output = Result<Option<T>, String>>,

@@ -18,7 +18,7 @@ use scp_state::State;
 use self::pass::Claims;
 use crate::Server;
 
-/// A session that was idle for longer may belong to a departed user, so the directory must confirm it.
+/// After this idle time, the directory must confirm a session again, because its user may have left.
 const IDLE_MS_MAX: u64 = 5 * 60_000;
 
 /// The people whom the directory has confirmed to this node, by subject, with the time of their last recheck.
@@ -26,7 +26,8 @@ const IDLE_MS_MAX: u64 = 5 * 60_000;
 struct Confirmed(BTreeMap<String, (Person, Timestamp)>);
 
 impl Confirmed {
-    /// During an outage of the directory, only the sessions that are in use on this node continue.
+    /// Applies the directory's answer. If the directory is unavailable, only sessions that were recently used
+    /// on this node continue.
     fn resolve(
         &mut self,
         subject: String,
@@ -48,7 +49,7 @@ pub struct StaffLogins {
     confirmed: Mutex<Confirmed>,
 }
 
-/// The groups that sites name.
+/// The directory groups that staff-only sites refer to.
 fn groups(state: &State) -> BTreeSet<String> {
     let owners = state.resources_of(Kind::App).chain(state.resources_of(Kind::LoadBalancer));
     owners.filter_map(|it| it.spec.site()).flat_map(|site| site.access.groups.iter().cloned()).collect()

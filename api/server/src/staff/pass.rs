@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 pub(super) struct Claims {
     pub signer: NodeId,
-    /// A ticket expires before its login.
+    /// When this pass expires. For a ticket, that is earlier than the login's own expiry.
     pub expires_at: Timestamp,
     pub login: Login,
 }

@@ -62,7 +62,7 @@ struct Status {
     interrupted_at: Option<Instant>,
 }
 
-/// One request's share of the body.
+/// The part of an upload's body that one request carries.
 struct Part {
     /// The position of its next byte in the upload.
     offset: u64,
@@ -129,7 +129,8 @@ impl Sessions {
     }
 }
 
-/// Middleware around the [`frame`], so that the route keeps its limits, its audit trail and the check of its permission.
+/// Middleware for resumable uploads. It wraps the [`frame`], so that the route keeps its limits, its audit
+/// trail and its permission check across requests.
 pub(crate) async fn resumable(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let id = request.headers().get(v1::UPLOAD_ID).and_then(|value| value.to_str().ok());
@@ -152,7 +153,7 @@ pub(crate) async fn resumable(State(server): State<Server>, mut request: Request
         Relay { status, output: Some(output), part: Some(first), idle: server.shared.options.idle_timeout };
     tokio::spawn(async move {
         relay.run(next.run(request), later).await;
-        // A repeat of the first request may have replaced the session.
+        // Remove only our own session: a retry of the first request may have replaced it.
         if let Entry::Occupied(entry) = server.shared.resumable.all().entry(key)
             && entry.get().status.same_channel(&own)
         {
@@ -197,7 +198,7 @@ impl Relay {
         reply.send(response).ok()
     }
 
-    /// Returns when the current request has broken off. It loses no byte when it is cancelled.
+    /// Forwards the current request's bytes until that request breaks off. Cancel-safe: no byte is lost.
     async fn forward(&mut self) -> Option<()> {
         let part = self.part.as_mut()?;
         while let Some(output) = self.output.clone()

@@ -9,8 +9,8 @@ use super::{
     warnings::{WARNINGS_EACH, Warnings},
 };
 
-/// Warns of long-lived tokens that are about to expire, because people forget them. Shorter ones are rotated
-/// by programs.
+/// Warns of long-lived tokens that are about to expire, because people forget them. Short-lived tokens are
+/// rotated by programs, and need no warning.
 fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     const NOTICE_MS: u64 = 14 * DAY_MS;

@@ -275,7 +275,8 @@ pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
     app_settings_at(state, state.time)
 }
 
-/// For clients that wait for an update: the state's own time advances only with commands.
+/// The application settings as of `now`. Clients that wait for an update need the real time, because the
+/// state's time advances only with commands.
 pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::AppSettings {
     let settings = state.app_settings();
     let acme = settings.acme.as_ref();

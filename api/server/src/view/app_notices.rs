@@ -154,7 +154,8 @@ fn is_lasting(state: &State, app: AppRecord<'_>) -> bool {
 fn warn_of_app(state: &State, app: AppRecord<'_>, names: Names, out: &mut Warnings) {
     let (id, healthy, wanted) = (app.resource.id, healthy(state, app), app.status.wanted);
     let name = names.of(&app.resource.name, id);
-    // A rollout in progress is not the cause if an instance reports one.
+    // Prefer an instance's own error to the application's phase, which would only say that a rollout is in
+    // progress.
     let why = unhealthy(app)
         .or_else(|| standing(state, app).1)
         .map_or_else(String::new, |why| format!(": {}", names.words(&why)));
@@ -185,7 +186,8 @@ fn warn_of_shares(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-/// Warns of a certificate's expiry. ACME's certificates may live for only days, and are renewed in time.
+/// Returns a warning if a certificate has expired or is about to. ACME certificates get no advance notice,
+/// because they may last only days, and are renewed in time.
 fn expiry(now: Timestamp, issued: Option<&Issued>, is_acme: bool, host: &str) -> Option<String> {
     let notice_ms = if is_acme { 0 } else { EXPIRY_NOTICE_MS };
     let end = issued.map(|it| it.not_after).filter(|end| end.since_ms(now) <= notice_ms)?;

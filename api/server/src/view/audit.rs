@@ -18,7 +18,8 @@ use scp_state::State;
 use super::{audit_changes::changes, project_reference, warnings::Warnings};
 use crate::v1::{self, AuditOutcome};
 
-/// Entries in their order. A failed access gets the outcome that a later one of them records.
+/// Converts audit entries, keeping their order. A failed access is shown with the outcome that a later entry
+/// records for it.
 pub(crate) fn entries(
     state: &State,
     newest_first: &[AuditEntry],

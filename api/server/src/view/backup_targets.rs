@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{health::duration_ms, v1};
 
-/// The servers of a rebuilt city have this long to try a target.
+/// How long the servers get to reach a newly added target, as in a rebuilt city, before a warning is raised.
 const FIRST_REACH_MS: u64 = 10 * MINUTE_MS;
 /// How long the warning about vanished backups is shown, which outlasts a weekend.
 const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
@@ -115,7 +115,8 @@ fn protection(protection: &TargetProtection) -> (v1::BackupProtection, String) {
 }
 
 impl TargetView<'_> {
-    /// The number of repositories with deletions in progress, and what else a removal of the target would give up.
+    /// Returns the number of repositories with deletions in progress, and what else would be lost by removing
+    /// the target.
     fn removal(&self) -> (u64, Vec<String>) {
         let (state, deleted) = (self.state, self.state.deleted_projects_with_backups());
         let (mut deleting, mut is_stuck, mut losses) = (0, false, Vec::new());
@@ -190,7 +191,8 @@ impl TargetView<'_> {
         let skipped = self.state.skipped_by_backups(self.name, self.now);
         let mut keys = self.state.repositories_of(self.name);
         let faults: Vec<String> = keys.iter().filter_map(|key| self.fault_of(key)).collect();
-        // After the items, each repository that awaits its listing or repair counts as one.
+        // Once no requested item is left, each repository that awaits its listing or repair counts as one
+        // pending item.
         let requested = count(|it| it.is_requested);
         keys.retain(|key| requested == 0 && self.state.awaits_maintenance(key, self.now));
         let unreached = keys.iter().filter(|key| self.state.backup_worker(key, self.now).is_none()).count();
@@ -245,8 +247,8 @@ impl TargetView<'_> {
         out.list.extend(own.list.into_iter().take(WARNINGS_EACH));
     }
 
-    /// Warns of a target that no server reaches. One server is enough, because a folder may exist on only
-    /// one.
+    /// Warns of a target that no server can reach. One server that reaches it is enough, because a folder may
+    /// exist on only one.
     fn warn_of_reach(&self, remedy: &str, out: &mut Warnings) {
         let Self { state, name, target, now, .. } = *self;
         let is_reached = state.nodes_up().any(|it| target.is_reached_by(it.id));

@@ -17,7 +17,7 @@ const WEAK_SIGNATURES: [&str; 3] = ["1.2.840.113549.1.1.4", "1.2.840.113549.1.1.
 /// Tolerance for a CA's clock that is ahead of the city's.
 const CLOCK_SKEW_S: i64 = 300;
 
-/// The subjects of the CAs that this server trusts, which stand for those of clients.
+/// The subjects of the CAs that this server trusts, as an approximation of those that clients trust.
 static ROOTS: LazyLock<BTreeSet<Vec<u8>>> = LazyLock::new(|| {
     let roots = rustls_native_certs::load_native_certs().certs;
     roots

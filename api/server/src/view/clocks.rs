@@ -10,8 +10,8 @@ use super::{
 };
 use crate::health;
 
-/// How far the city's time may be ahead. It is the latest time that any node proposed, and clocks differ a
-/// little.
+/// How far the city's time may be ahead without a warning. It is the latest time that any node proposed, and
+/// clocks differ a little.
 const AHEAD_MS_MAX: u64 = 600_000;
 /// Maximum offset between two clocks that are both correct.
 const APART_MS_MAX: u64 = 30_000;
@@ -43,7 +43,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Until most clocks have been compared, it is known that some clock is wrong, but not which.
+/// Warns that the clocks disagree. Until most have been compared, it is not known which one is wrong.
 fn apart(state: &State, seen: &Seen, out: &mut Warnings) {
     let clock = |id| match seen.contacts.get(id)? {
         Contact::Answers(Some(Standing { clock, .. })) => Some(*clock),

@@ -16,7 +16,8 @@ use super::{
 };
 use crate::health;
 
-/// A node that is up confirms its state every second. This limit allows for it being busy.
+/// Maximum time since a node last confirmed its state. A healthy node does so every second; the rest allows
+/// for a busy one.
 const CURRENT_MS_MAX: u64 = 15_000;
 /// The services that fail on a locked node because no volume opens.
 const NEED_KEYS: [&str; 2] = ["iscsi", "shares"];
@@ -81,7 +82,8 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
 fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
     let message = format!("{name} does not answer");
     let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
-    // The city declares the node down a moment later if it can, which is the same warning.
+    // Use the id of the `node_down` warning, which replaces this one when the city marks the node down a
+    // moment later.
     out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since).critical();
 }
 
@@ -127,7 +129,8 @@ fn undelivered(state: &State, standing: &Standing, out: &mut Warnings) {
     }
 }
 
-/// VMs and databases report their own failures.
+/// Warns of an op that keeps failing on a node. VMs and databases are skipped, because they report their own
+/// failures.
 fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut Warnings) {
     let Failing { subject, tries, why } = failing;
     let volume = |id| state.resources.get(&ResourceKey { kind: Kind::Volume, id });

@@ -33,8 +33,9 @@ pub(crate) fn of_volume(state: &State, id: ResourceId, volume: &Volume) -> Encry
     }
 }
 
-/// A replica that has not reported its format may date from release 0.2. It is new, and thus created encrypted, if the volume
-/// has no data yet or an older replica is encrypted: conversions start only while all replicas are up.
+/// Whether all of a volume's replicas are encrypted. A replica that has not reported its format may date from
+/// release 0.2. It must be new, and so encrypted, if the volume has no data yet or an older replica is
+/// encrypted, because conversions start only while all replicas are up.
 fn has_only_encrypted_replicas(status: &VolumeStatus) -> bool {
     let is_encrypted = |it: &Replica| it.storage.format == Some(ReplicaFormat::Encrypted);
     let is_empty = status.contents == Contents::Untouched
@@ -68,7 +69,7 @@ fn counts<T: Of>(state: &State, of: fn(&State, ResourceId, &T) -> EncryptionStat
     counts
 }
 
-/// Encrypted volumes that read what they have not overwritten from a private image.
+/// Counts the encrypted volumes that still read unmodified blocks from a private image.
 fn on_private_images(state: &State) -> usize {
     let volumes = state
         .resources_and_trash_of(Kind::Volume)
@@ -101,7 +102,7 @@ pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) ->
     }
 }
 
-/// The note in `status` for a city with data whose disks are not safe to lose.
+/// The note in `status` for a city whose disks would reveal data if they were lost.
 pub(super) fn note(state: &State) -> Option<&'static str> {
     [Kind::Volume, Kind::Database].into_iter().find_map(|kind| state.resources_of(kind).next())?;
     let Some(dealing) = &state.keys.dealing else {
@@ -131,10 +132,10 @@ pub(super) fn note(state: &State) -> Option<&'static str> {
     }
 }
 
-/// A node that is locked, or cannot use its share.
+/// Warns of a node that lacks the city's secret, or cannot use its share of the secret.
 pub(super) fn warn(state: &State, seen: &Seen, node: &str, standing: &Standing, out: &mut Warnings) {
     let service = standing.failing_services.iter().find(|service| service.name == UNLOCK_SERVICE);
-    // Until a project has a key, nothing waits for a node that is about to unlock.
+    // Until some project has a key, a node that is still unlocking delays nothing, and needs no warning.
     if service.is_some() || (standing.keys.is_locked && !state.keys.projects.is_empty()) {
         let why =
             service.and_then(|it| it.error.as_deref()).unwrap_or("it is asking the others for their shares");

@@ -85,12 +85,13 @@ fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedDa
     let copies = || state.residency.outside.values().filter(|copy| is_of(copy, id));
     let past = state.residency.past_holdings.iter();
     let past = past.filter(|it| it.held.project == Some(id) && it.until >= record.started_at);
-    // A head stores nothing, and the holding of a backup ends without a confirmation.
+    // Omit heads, which store nothing, and backups, whose entries end without a confirmed removal.
     let past = past.filter(|it| {
         !matches!(it.holding, Holding::Unit(Unit::Head(_)) | Holding::Backup(_) | Holding::VolumeBackup(_))
     });
     let mut confirmed: BTreeMap<_, _> = past.map(|it| ((it.node, it.holding), it)).collect();
-    // A holding also ends when its server leaves the city, or moves to another country.
+    // Omit data that is still listed: an entry also ends, without a removal, when its server leaves the city
+    // or moves to another country.
     confirmed.retain(|key, _| !state.residency.holdings.contains_key(key));
     for copy in copies() {
         if let (CopyContent::Holding(holding), Some((node, _))) = (copy.content, copy.place.server()) {
@@ -233,7 +234,8 @@ fn is_same_target(a: &OutsideCopy, b: &OutsideCopy) -> bool {
     matches!((&a.place, &b.place), (CopyPlace::Target { identity: a, .. }, CopyPlace::Target { identity: b, .. }) if a == b)
 }
 
-/// A copy of the project's data, or of the city's records from the project's lifetime.
+/// Describes a copy outside the servers, of the project's data or of the city's records from the project's
+/// lifetime.
 fn outside(
     state: &State,
     id: ProjectId,
@@ -267,7 +269,7 @@ fn outside(
                 ..remaining(kind, &copy.name, place(copy), until)
             })
         }
-        // A project that is in the state's backup has an entry of its own.
+        // Skip the city's own backup: if it includes the project, the project has a separate entry.
         CopyPlace::Vault { .. } if is_of_city => None,
         CopyPlace::Vault { name, until } => {
             let text =
@@ -293,7 +295,8 @@ fn outside(
     }
 }
 
-/// The city's own records. No server confirms their end, so they are always listed.
+/// Lists the city's own records that mention the project. They are always listed, because no server confirms
+/// their removal.
 fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
     let servers: Vec<String> = state.nodes.values().map(|node| node.profile.name.to_string()).collect();
     let entry = |kind, name: &str, until: String, after_ms: Option<u64>| RemainingData {
@@ -306,7 +309,7 @@ fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
     } else {
         "settings, user data, variables"
     };
-    // No date holds for a quiet city, or for a server that is down.
+    // Give no date, because none can be promised for an idle city, or for a server that is down.
     let replaced = format!(
         "until {STATE_BACKUPS_KEPT} newer backups replace them: one on each day on which the server runs and the city changes"
     );

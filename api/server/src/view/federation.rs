@@ -50,8 +50,8 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Warns of invalid country codes. Earlier releases took `UK`, `EL` and `EU` for countries without a legal
-/// basis.
+/// Warns of invalid country codes. Earlier releases accepted `UK`, `EL` and `EU`, and treated them as
+/// countries without a legal basis.
 pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
     for country in state.countries().into_iter().filter(|it| !state.residency.legal_bases.contains_key(it)) {
         let Some(meant) = country.misnomer() else { continue };

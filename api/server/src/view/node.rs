@@ -125,8 +125,8 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
     }
 }
 
-/// A drain is not over while a moving guest is still shutting down: the user who waits for it switches the
-/// server off next.
+/// Counts a node's VMs. During a drain this includes guests that are still shutting down, because the user
+/// switches the server off as soon as the count is zero.
 fn vms(state: &State, node: &Node) -> u64 {
     let is_awaited = node.draining && node.is_up();
     let leaving = state.evictions_on(node.id).filter(|eviction| is_awaited && eviction.vm().is_some());
@@ -154,7 +154,8 @@ pub(crate) fn applicant(applicant: &Applicant) -> v1::JoinApplicant {
     }
 }
 
-/// A drain waits for them. It does not wait for the trash, which has no clients.
+/// Counts the database primaries on a node, which a drain waits for. Databases in the trash do not count,
+/// because they have no clients.
 fn primaries(state: &State, node: NodeId) -> u64 {
     let in_use =
         state.resources_of(scp_model::Kind::Database).filter_map(|it| state.storage.databases.get(&it.id));
@@ -162,7 +163,8 @@ fn primaries(state: &State, node: NodeId) -> u64 {
         as u64
 }
 
-/// The primary. During an election it is the former one, which can be elected again unless it is down.
+/// Returns the node of the primary. During an election that is the former primary, which can be elected again
+/// unless it is down.
 fn writer(status: &DatabaseStatus, is_up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let is_candidate = |node: &NodeId| status.is_planned || is_up(*node);
     status.primary.or(status.former.filter(is_candidate))

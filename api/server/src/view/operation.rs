@@ -22,7 +22,8 @@ pub(crate) fn is_own(call: &Call, operation: &Operation) -> bool {
         || call.actor().without_address() == operation.actor.without_address()
 }
 
-/// Whether the caller sees the texts that can quote a database's rows. A read-only token of the same user does not.
+/// Whether the caller may see an operation's texts that can quote database rows. A read-only token may not,
+/// even if it belongs to the same user.
 fn sees_data(call: &Call, operation: &Operation) -> bool {
     if operation.work.is_recovery() {
         return call.allowed(Action::BackupManage, Scope::City);
@@ -112,7 +113,8 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
         OperationPhase::Failed(OperationError::Step(json)) => {
             let problem: Problem =
                 open(call.cluster(), operation.work.project(), json).unwrap_or_else(|locked| locked);
-            // The texts were written for the actor, who may see more than this caller.
+            // The error texts were written for the user who started the operation, who may be allowed to see
+            // more than this caller.
             match is_own(call, operation) || matches!(call.names(), Names::Told) {
                 // The reason can quote a row.
                 true => Problem { reason: problem.reason.filter(|_| sees_data(call, operation)), ..problem },

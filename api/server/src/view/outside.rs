@@ -19,7 +19,7 @@ fn owner(copy: &OutsideCopy) -> Option<ProjectId> {
     copy.project.as_ref().map(|(project, _)| *project)
 }
 
-/// The copies of a period that `shows` lets through by their owner.
+/// Lists the copies outside the city that existed in the period, and whose owner `shows` accepts.
 pub(super) fn entries(
     state: &State,
     period: &Period,
@@ -111,7 +111,8 @@ fn ends(what: &str, at: Timestamp, now: Timestamp) -> Option<String> {
     (at.since_ms(now) <= WARNING_MS).then(|| format!("{what} {verb} on {}", Day::of(at)))
 }
 
-/// Public data needs no treaty.
+/// Returns a warning if the treaty that a transferred copy relies on ends soon or has ended. Public data
+/// needs no treaty.
 fn treaty_ends(state: &State, copy: &OutsideCopy, city: &Name, now: Timestamp) -> Option<String> {
     state.class_of_outside(copy).filter(|class| *class > DataClass::Public)?;
     match state.treaty_with(city) {

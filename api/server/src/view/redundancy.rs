@@ -73,7 +73,7 @@ fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
         let is_new = status.contents == Contents::Untouched
             && state.time.since_ms(resource.created_at) < PLACED_WITHIN_MS;
         let wanted = usize::from(volume.replicas).min(state.nodes.len());
-        // A volume without any has a warning of its own.
+        // A volume without any current replica has its own warning.
         let is_short = (1..wanted).contains(&current_replicas(state, status).count());
         (is_short && !is_new).then(|| (seen.names.of(&resource.name, resource.id), cause(state, status)))
     });

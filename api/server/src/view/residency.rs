@@ -109,8 +109,8 @@ pub(crate) fn holdings(
     all
 }
 
-/// Lists the places of applications' logs. Any server that may serve an application can have its router's
-/// log, and the logs of instances that have ended. The other servers delete them.
+/// Lists the servers that may hold applications' logs. Any server that is allowed to serve an application can
+/// have its router's log, and the logs of ended instances. All other servers delete those logs.
 fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) -> bool) -> Vec<v1::Holding> {
     let mut entries = Vec::new();
     for app in state.resources_and_trash_of(Kind::App).filter(|app| shows(app.project)) {

@@ -25,17 +25,17 @@ const DAY_MS: u64 = 24 * 3_600_000;
 /// Time after which an update is overdue. A mirror may be unreachable for a night, and a restart waits for
 /// the next window.
 const OVERDUE_MS: u64 = 3 * DAY_MS;
-/// Age limit for an added runtime, which nothing updates.
+/// Age at which a manually added runtime raises a warning, because nothing updates it.
 const ADDED_AGE_MAX_MS: u64 = 90 * DAY_MS;
 
-/// A running application or a database, with its root.
+/// A running application or a database, with its root file system.
 struct Service<'a> {
     resource: &'a Resource,
     root: RootSpec,
     is_outdated: bool,
     /// The service's restart with the newest revision has failed since the last request for updates.
     has_failed: bool,
-    /// Only databases have an update obstacle.
+    /// Why the service cannot be updated. Set only for databases.
     obstacle: Option<UpdateObstacle>,
 }
 

@@ -41,7 +41,7 @@ fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Evidence) -> b
     is_found(FolderPlace::Outside) && !is_found(FolderPlace::OwnDisk)
 }
 
-/// The resources that have a backup in a target outside the servers, and still go there.
+/// The resources that have a backup in a target outside the servers, and are still backed up there.
 fn in_targets(state: &State, now: Timestamp) -> impl Iterator<Item = ResourceId> {
     let outside = state.backups.repositories.iter().filter(move |(key, _)| {
         let protection = state.backups.targets.get(&key.target).map(|it| &it.access.protection);

@@ -46,7 +46,8 @@ pub(super) fn disk_warning(live: Option<&LiveNode>, id: Option<DiskId>) -> Optio
     })
 }
 
-/// A disk's name in a message, and its part of a warning's id. A faulty disk has a warning already.
+/// Returns a disk's name for messages, and its key for warning ids. Returns `None` for a faulty disk, which
+/// already has a warning.
 fn disk_names(state: &State, node: &Node, disk: Option<u32>) -> Option<(String, String)> {
     let name = &node.profile.name;
     let Some(short) = disk else { return Some((format!("the system disk of {name}"), name.to_string())) };
@@ -148,7 +149,7 @@ fn network(state: &State, node: &Node, problem: &ServerProblem, out: &mut Warnin
     }
 }
 
-/// Problems that usually affect all servers get one warning.
+/// Adds a single warning for each problem that usually affects all servers.
 fn city_wide(problems: &[(&ServerProblem, &Node)], out: &mut Warnings) {
     let (mut elections, mut emulating, mut first) = (0, Vec::new(), None);
     for (problem, node) in problems {

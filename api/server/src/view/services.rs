@@ -63,7 +63,7 @@ pub(super) fn own_warnings(services: &[Checked]) -> Vec<v1::Warning> {
     out.list
 }
 
-/// Adds what the warnings from the state have missed.
+/// Adds warnings for the problems that probes found and the state does not show.
 pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
     // A full share comes first: its remedy also fixes the services that are down because of it.
     let shares = services.iter().filter_map(|it| Some((&it.service, it.usage?)));
@@ -95,7 +95,7 @@ pub(super) fn warn(services: &[Checked], names: Names, out: &mut Warnings) {
 
 fn warn_of_failure(Checked { service, result, .. }: &Checked, names: Names, out: &mut Warnings) {
     let (name, id) = (names.of(&service.name, &service.id), &service.id);
-    // The id works in any project.
+    // Use the id in the suggested commands, because unlike a name it works from any project.
     let (code, remedy) = match service.kind {
         ServiceKind::Application => ("app_unavailable", format!("See its log: scpctl app logs {id}")),
         ServiceKind::Database => ("database_unavailable", format!("See its members: scpctl db show {id}")),
@@ -113,7 +113,7 @@ fn warn_of_failure(Checked { service, result, .. }: &Checked, names: Names, out:
     }
 }
 
-/// The percentage of the scarcer resource, and its name.
+/// Returns a share's usage in percent, for bytes or inodes, whichever is fuller, and that resource's name.
 fn fullest(usage: &ShareUsage) -> (u64, &'static str) {
     let percent = |used: u64, total: u64| used.saturating_mul(100) / total.max(1);
     let inodes = (percent(usage.used_inodes, usage.total_inodes), "inodes (one for each file)");

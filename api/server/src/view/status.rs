@@ -21,7 +21,7 @@ use crate::{
     v1,
 };
 
-/// A shorter wait is just normal placement.
+/// Minimum time for which a VM must be unplaced to count as waiting. Normal placement takes less.
 const WAITING_MS_MIN: u64 = 2_000;
 
 /// Whether the responding node had a quorum.
@@ -61,12 +61,12 @@ pub(crate) struct Seen {
 }
 
 impl Seen {
-    /// A tenant gets only the tenant's own services, and so their names.
+    /// Whether services' names may be shown. They always may for a tenant, who sees only their own services.
     pub(super) fn service_names(&self) -> Names {
         if self.nodes_shown { self.names } else { Names::Told }
     }
 
-    /// A node that was not contacted does not count as unresponsive.
+    /// Whether a node responds. One that was not contacted counts as responding.
     pub(super) fn answers(&self, node: NodeId) -> bool {
         !matches!(self.contacts.get(&node), Some(Contact::Silent(_)))
     }

@@ -9,7 +9,7 @@ use scp_state::State;
 use super::{node_reference, warnings::named};
 use crate::{signed, v1};
 
-/// `status` reminds of a replacement for this long.
+/// How long `status` shows a reminder after the city's CA was replaced.
 const NOTED_FOR_MS: u64 = 14 * 24 * 3_600_000;
 
 pub fn authority(state: &State) -> v1::Authority {

@@ -28,7 +28,8 @@ pub(crate) fn without_wireguard(state: &State) -> Option<String> {
     names(state.nodes_without_wireguard())
 }
 
-/// The nodes that may still send clear text. One that is down counts: its server may run on without `scpd`.
+/// Names the nodes that may still send unencrypted traffic. A node that is down counts, because its server
+/// may keep running without `scpd`.
 fn unconfirmed(state: &State) -> Option<String> {
     names(state.tunnel_nodes().filter(|node| !node.tunnels.as_ref().is_some_and(|it| it.blocks_clear_text)))
 }

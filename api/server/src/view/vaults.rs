@@ -155,7 +155,8 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
             let message = format!("the backup in {partner} failed, and {since}: {why}");
             let warning =
                 out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
-            // The backups of release 0.3 expire, and nothing replaces them.
+            // This is critical if the vault has no backup target yet: its backups from release 0.3 expire,
+            // and nothing replaces them.
             if vault.complete_at.is_some() && state.target_in(partner).is_none() {
                 warning.critical();
             }
@@ -177,7 +178,8 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
     }
 }
 
-/// Projects that were sent before and no longer may be, for example because a legal basis has ended.
+/// Warns of projects that were backed up in the partner city and no longer may be, for example because a
+/// legal basis has ended.
 fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, out: &mut Warnings) {
     if state.vault_treaty(partner, now).is_err() {
         return;

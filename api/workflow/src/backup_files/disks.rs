@@ -40,7 +40,7 @@ pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Res
             Err(error) => unread.push((format, format!("{title} was not searched: {error}"))),
         }
     }
-    // Every guest with UEFI has a FAT partition.
+    // An unread FAT partition does not make the result uncertain, because every UEFI guest has one.
     let is_certain = !lacking.is_empty() && unread.iter().all(|it| it.0 == "vfat");
     let unread = unread.into_iter().map(|it| it.1);
     if found.len() > 1 {
@@ -82,7 +82,8 @@ fn search(partition: &Partition, path: &Path, tools: &Tools) -> io::Result<Optio
 fn partitions(order: &Order, tools: &Tools) -> io::Result<Vec<Partition>> {
     let mut partitions = Vec::new();
     for (index, disk) in order.disks.iter().enumerate() {
-        // partx fails on a disk without a table, and blkid on unknown contents.
+        // Ignore the exit status: partx fails on a disk without a partition table, and blkid on unknown
+        // contents.
         let (table, _) = tools
             .text("partx", &["-g", "-r", "-o", "NR,START,SECTORS", &device(index, 0, disk.size_bytes)])?;
         let mut ranges: Vec<_> = table.lines().filter_map(parse_range).take(PARTITIONS_MAX).collect();

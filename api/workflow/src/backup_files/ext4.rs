@@ -23,7 +23,7 @@ const ROOT_INODE: u64 = 2;
 const FEATURES_OFFSET: u64 = 1024 + 0x60;
 const NEEDS_RECOVERY: u8 = 0x4;
 const ENCRYPTED_FLAG: u64 = 0x800;
-/// The largest block, which bounds inline data and the target of a link.
+/// The largest ext4 block size, which also bounds inline data and a symlink's target.
 const BLOCK_BYTES_MAX: u64 = 64 << 10;
 
 pub(super) struct Ext4 {
@@ -51,7 +51,7 @@ impl Ext4 {
         if root.is_empty() { Err(io::Error::other(messages)) } else { Ok(system) }
     }
 
-    /// Returns the command's messages.
+    /// Runs a debugfs command, writes its output to `output`, and returns its error messages.
     fn exchange(&mut self, command: &str, output: &mut dyn Write) -> io::Result<String> {
         let input = self.debugfs.child.stdin.as_mut().expect("standard input is a pipe");
         input.write_all(format!("{command}\n{}", self.marker).as_bytes())?;
@@ -119,7 +119,7 @@ impl FileSystem for Ext4 {
         if size_bytes > BLOCK_BYTES_MAX {
             return self.run("cat", file, output);
         }
-        // debugfs pads inline data.
+        // Truncate to the file's size, because debugfs pads inline data.
         let mut data = self.read("cat", file)?;
         data.truncate(size_bytes as usize);
         output.write_all(&data)

@@ -29,7 +29,8 @@ use crate::{Error, Result, job::sandboxed::SOCKET, text::quoted};
 
 /// The argument that makes `scpd` this job.
 pub const COMMAND: &str = "backup-files-job";
-/// Maximum path length, which is Linux's limit. It also ends a cycle of directories in a damaged file system.
+/// Maximum path length, which is Linux's limit. It also stops endless descent into a directory cycle in a
+/// damaged file system.
 const PATH_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ pub struct Order {
     /// The object's kind and name, for messages.
     pub kind: String,
     pub name: String,
-    /// The disks, in the order of the view.
+    /// The disks, in the order in which the FUSE view has them.
     pub disks: Vec<Disk>,
     /// If `None`, the disks' partitions are searched.
     pub shares: Option<Shares>,
@@ -54,7 +55,8 @@ pub struct Disk {
 }
 
 impl Order {
-    /// Starts the work of a job that has just connected. The mount then ends with the job.
+    /// Sends this order and the mount to a job that has just connected. The mount then lasts until the job
+    /// ends.
     pub async fn send(&self, mount: OwnedFd, job: &mut tokio::net::UnixStream) -> io::Result<()> {
         send_mount(job, mount)?;
         let line = serde_json::to_string(self)? + "\n";
@@ -72,7 +74,7 @@ impl Order {
             .remedy(format!("try another time with --to, or {}", self.restore_all()))
     }
 
-    /// `path` is the requested one, with slashes.
+    /// Builds the error for a missing file. `path` is the requested path, with forward slashes.
     pub(super) fn not_found(&self, path: &Path) -> Error {
         let parent = path.parent().and_then(Path::to_str).filter(|it| !it.is_empty()).unwrap_or(".");
         Error::not_found(format!("the backup of {} has no {}", self.name, quoted(&self.path))).remedy(
@@ -85,7 +87,7 @@ impl Order {
     }
 }
 
-/// Never blocks, because the socket's buffer is empty.
+/// Passes the mount's descriptor to the job. Never blocks, because the socket's buffer is empty.
 fn send_mount(job: &tokio::net::UnixStream, mount: OwnedFd) -> io::Result<()> {
     let descriptors = [mount.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

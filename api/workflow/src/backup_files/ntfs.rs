@@ -66,7 +66,8 @@ impl FileSystem for Ntfs {
     fn stat(&mut self, inode: &Inode) -> io::Result<Stat> {
         let (printed, ended) =
             self.tools.text("ntfsinfo", &["-f", "-i", &inode.number.to_string(), &self.device])?;
-        // Without the log, a directory can name a record that another file has reused.
+        // Check the name: the NTFS journal is not replayed, so a directory entry can point to a record that
+        // another file has reused.
         let name = inode.path.rsplit_once('/').map_or(".", |(_, name)| name);
         let is_intact =
             printed.contains(&format!(" '{name}'\n")) && printed.contains("\nEnd of inode reached");
@@ -114,7 +115,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
         SavedFile { size_bytes, ..SavedFile::new(SavedFileKind::File, 0o600) }
     };
     file.modified_at = Some(parse_time(field(standard, "File Altered Time:")?).unwrap_or_default());
-    // ntfscat would print zeros for a reparse point.
+    // Mark a reparse point as unreadable, because ntfscat would print zeros for it.
     let filtered =
         reparse.map(|_| "only Windows can read it: it is deduplicated, system-compressed or a cloud file");
     let encrypted =

@@ -23,13 +23,13 @@ use tokio::{io::AsyncBufRead, time::timeout};
 use super::Frame;
 use crate::{Error, Exit, Result};
 
-/// Maximum silence of the server, which is many times the interval of its heartbeats.
+/// Timeout for receiving anything from the server. It is many times the interval of the server's heartbeats.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 pub struct Receiver<'a, R> {
     pub input: R,
     pub note: &'a dyn Fn(&str),
-    /// Gets the size of each piece of data.
+    /// Called with the size of each piece of data received.
     pub progress: &'a dyn Fn(u64),
 }
 
@@ -79,7 +79,8 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
             .permissions(private)
             .tempdir_in(directory)
             .map_err(failed)?;
-        // syncfs reports the write errors since its descriptor was opened.
+        // Open the directory before writing, because `syncfs` reports only the write errors since its
+        // descriptor was opened.
         let (handle, top) = (File::open(staging.path()).map_err(failed)?, staging.path().join("files"));
         let saved = self.unpack(&top, &destination).await?;
         syncfs(&handle)
@@ -194,7 +195,7 @@ fn set_time(path: &Path, time: Option<Time>) -> io::Result<()> {
 
 fn publish(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // NFS lacks the flag, so the name is reserved first.
+        // NFS does not support renaming without replacement, so reserve the name by creating it first.
         Err(Errno::INVAL) if from.is_dir() => fs::create_dir(to)?,
         Err(Errno::INVAL) => drop(File::create_new(to)?),
         renamed => return Ok(renamed?),

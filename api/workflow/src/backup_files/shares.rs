@@ -28,7 +28,7 @@ pub struct Shares {
     base: String,
     /// Mounts whose directory does not exist are ignored.
     mounts: Vec<Mount>,
-    /// The share with what an OCI image has written outside its volumes.
+    /// The share that holds the files which an OCI image's container has written outside its volumes.
     image_share: Option<ResourceId>,
 }
 
@@ -71,7 +71,7 @@ impl Shares {
         }
     }
 
-    /// Also returns the root.
+    /// Mounts the shares into a tree, and returns it with its root node.
     fn mount(&self, order: &Order, tools: &Tools) -> io::Result<(Tree, Node)> {
         let mut tree = Tree::default();
         for (index, disk) in order.disks.iter().enumerate() {

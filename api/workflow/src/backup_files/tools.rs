@@ -29,7 +29,7 @@ pub(super) struct Ended {
     pub(super) messages: String,
 }
 
-/// The file of the view that has a range of a disk.
+/// Returns the path in the FUSE view that exposes this byte range of a disk.
 pub(super) fn device(disk: usize, offset: u64, length: u64) -> String {
     format!("./{disk}-{offset}-{length}")
 }

@@ -9,7 +9,7 @@ use std::{
 
 use scp_client::v1::{SavedFile, SavedFileKind};
 
-/// The same limit as in Linux.
+/// Maximum symlinks followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 
 pub(super) trait FileSystem {
@@ -38,8 +38,8 @@ pub(super) struct Stat {
 pub(super) struct Node {
     /// Absolute path.
     pub(super) path: PathBuf,
-    /// Inodes, each with the index of its file system. The first counts, and directories are merged. A directory that only leads
-    /// to a mount point has none.
+    /// The inodes overlaid at this path, each with the index of its file system. The first one wins, except
+    /// that directories are merged. Empty for a directory that only leads to a mount point.
     pub(super) layers: Vec<(usize, Inode)>,
 }
 

@@ -19,12 +19,14 @@ type Edit = (Range<usize>, String);
 #[derive(Default)]
 pub(super) struct Definition {
     pub(super) text: Vec<u8>,
-    /// The `ENUM` and `SET` columns whose values only their numbers identify.
+    /// The `ENUM` and `SET` columns that must be dumped as numbers, because their text does not identify the
+    /// member.
     pub(super) numbered: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
 }
 
-/// `table` is quoted, and `printed` is its `SHOW CREATE TABLE`.
+/// Works out a table's exact definition. `table` is its quoted name, and `printed` the output of
+/// `SHOW CREATE TABLE`.
 pub(super) async fn exact(server: &mut TcpStream, table: &str, printed: &[u8]) -> io::Result<Definition> {
     let (mut definition, mut edits) = (Definition::default(), Vec::new());
     let known = exact::columns(server, table).await?;
@@ -123,7 +125,8 @@ impl Printed<'_> {
         Ok(())
     }
 
-    /// For each member: 1 unless the collation takes its text for an earlier member, its bytes in hexadecimal, and a comma.
+    /// Queries the members of an `ENUM` or `SET`. For each, the result has 1 (or 0 if the collation confuses
+    /// its text with an earlier member), its bytes in hexadecimal, and a comma.
     async fn members(&self, server: &mut TcpStream, count: usize) -> io::Result<String> {
         let number = if self.token(1) == b"set" { "1 << (i - 1)" } else { "i" };
         let list = format!(
@@ -176,7 +179,8 @@ impl Printed<'_> {
         printed.contains(&b'?') || str::from_utf8(printed).is_err() || is_legacy && !printed.is_ascii()
     }
 
-    /// Replaces a string with the stored bytes, unless it is exact.
+    /// Returns an edit that replaces a string literal with the stored bytes, unless the literal already
+    /// matches them.
     fn replacement(&self, token: &Token, hex: &str) -> Option<Edit> {
         let inner = &self.text[token.range.start + 1..token.range.end - 1];
         let is_exact = !self.may_be_inexact(token) || inner.is_ascii() && HEXUPPER.encode(inner) == hex;

@@ -38,7 +38,7 @@ const COLUMNS: &str = "
             ELSE '-' END,
         EXTRA NOT LIKE '%INVISIBLE%', COLUMN_NAME)
     FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = _utf8mb4";
-/// The capabilities TLS and compression, with which the relay could not read the queries.
+/// Capability flags for TLS and compression. With either, the relay could not read the queries.
 const OPAQUE: u16 = 1 << 11 | 1 << 5;
 const OK: u8 = 0x00;
 const NULL: u8 = 0xfb;
@@ -64,17 +64,19 @@ impl Column {
     fn expression(&self) -> String {
         let name = &self.name;
         match self.kind {
-            // MariaDB stores a negative zero only for a number that is too small.
+            // Dump negative zero as a tiny negative number, because MariaDB stores a negative zero only on
+            // underflow.
             b'f' => {
                 format!("IF({name} = 0 AND ATAN2({name}, -1) < 0, -1e-60, CAST({name} AS DOUBLE)) AS {name}")
             }
             // YEAR(2) hides the century.
             b'y' => format!("YEAR({name}) AS {name}"),
-            // A new NOT NULL column is empty in the existing rows. An INSERT refuses that value, but turns NULL into it.
+            // Dump an empty geometry as NULL. A `NOT NULL` column added later is empty in existing rows;
+            // `INSERT` refuses that value, but converts NULL to it.
             b'g' => format!("IF(LENGTH({name}) = 0, NULL, {name}) AS {name}"),
-            // CAST would return NULL for a value above max_allowed_packet.
+            // Use `CONVERT`, because `CAST` would return NULL for a value above `max_allowed_packet`.
             b'b' => format!("CONVERT({name} USING binary) AS {name}"),
-            // An ENUM or SET whose text does not identify a member.
+            // Dump an `ENUM` or `SET` as a number if its text does not identify the member.
             b'n' => format!("CAST({name} AS UNSIGNED) AS {name}"),
             _ => name.clone(),
         }
@@ -196,14 +198,14 @@ struct Packet {
 
 struct Session {
     server: TcpStream,
-    /// The numbered columns of the table whose definition was read last.
+    /// The `ENUM` and `SET` columns to dump as numbers, for the table whose definition was read last.
     numbered: BTreeSet<String>,
     findings: mpsc::Sender<Finding>,
 }
 
 impl Session {
-    /// The client has read all earlier responses when it sends a request, so the relay can run its own
-    /// queries first.
+    /// Forwards one request of the client. The client has read all earlier responses by then, so the relay
+    /// can run its own queries first.
     async fn pass(&mut self, mut packet: Packet) -> io::Result<()> {
         if let (1, [low, high, ..]) = (packet.number, &packet.body[..])
             && u16::from_le_bytes([*low, *high]) & OPAQUE != 0
@@ -244,7 +246,8 @@ impl Session {
         Ok(query.exact(&known))
     }
 
-    /// A query whose answer is the exact definition, if `SHOW CREATE TABLE` prints another.
+    /// Returns a query that yields the table's exact definition, or `None` if `SHOW CREATE TABLE` is already
+    /// exact.
     async fn definition_query(&mut self, table: &str) -> io::Result<Option<String>> {
         let printed = match ask(&mut self.server, &format!("SHOW CREATE TABLE {table}")).await {
             // The client gets the same error, and reports it.
@@ -273,7 +276,7 @@ pub(super) async fn columns(server: &mut TcpStream, table: &str) -> io::Result<V
     Ok(rows.iter().filter_map(|row| Column::parse(row)).collect())
 }
 
-/// The last value of each row, unless it is NULL.
+/// Runs a query, and returns the last value of each row, skipping NULLs.
 pub(super) async fn ask(server: &mut TcpStream, sql: &str) -> io::Result<Vec<Vec<u8>>> {
     write_packet(server, &Packet { number: 0, body: format!("\x03{sql}").into() }).await?;
     read_values(server).await

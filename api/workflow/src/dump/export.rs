@@ -54,11 +54,12 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     let (found, findings) = std::sync::mpsc::channel();
     let relay = runtime.spawn(exact::relay(listener, target.port, found));
     let mut dump = Target { port, ..*target }.mariadb("mariadb-dump");
-    // The relay has to read the queries. The tunnel has its own encryption.
+    // Disable TLS and compression, because the relay has to read the queries. The tunnel has its own
+    // encryption.
     dump.args(["--skip-ssl", "--skip-compress"]);
     dump.args(["--single-transaction", "--routines", "--triggers", "--events", "--hex-blob"]);
     dump.args(["--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
-    // The old rows of system-versioned tables. Clients before 10.11 ignore the option.
+    // Also dump the old rows of system-versioned tables. Clients before 10.11 ignore the option.
     dump.arg("--loose-dump-history");
     let dumped =
         target.spawn(dump.arg(&target.login.database).stdout(Stdio::piped())).and_then(|mut child| {
@@ -77,7 +78,8 @@ fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
     }
 }
 
-/// Without a role, the user has its own privileges as well as those of the role that all users share.
+/// Builds the `pg_dump` command. With `--role=none`, the user has its own privileges as well as those of the
+/// role that all users share.
 fn pg_dump(target: &Target, output: &File) -> Result<Command> {
     let mut command = target.postgres("pg_dump");
     command.arg("--role=none").stdout(stdio(output)?);
@@ -91,9 +93,10 @@ fn export_postgres(target: &Target, output: &File) -> Result<()> {
     }
 }
 
-/// `pg_dump` cannot read a table with `FORCE ROW LEVEL SECURITY`, and `--enable-row-security` would silently omit rows.
-/// The owner can lift the force within a savepoint, which no other session ever sees. The rows go between `pg_dump`'s
-/// sections, all from one snapshot, so this dump is plain SQL.
+/// Exports a database that has tables with `FORCE ROW LEVEL SECURITY`. `pg_dump` cannot read them, and
+/// `--enable-row-security` would silently omit rows. The owner can turn the setting off within a savepoint,
+/// which no other session ever sees. The rows are written between `pg_dump`'s sections, all from one
+/// snapshot, so this dump is plain SQL.
 fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result<()> {
     let definition = database_definition(target, output)?;
     let mut session = Session::open(target)?;
@@ -106,9 +109,10 @@ fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result
         command.args(["--encoding=UTF8", "--snapshot", snapshot.trim()]).args(sections);
         target.run(command.args(tables.iter().map(|(_, name)| format!("--exclude-table-data={name}"))))
     };
-    // The outer header and ending let an import detect a cut between the sections.
+    // Wrap the sections in one more header and trailer, so that an import detects a dump that was truncated
+    // between sections.
     writeln!(output, "-- PostgreSQL database dump").map_err(io_failed)?;
-    // A carriage return would end the comment.
+    // Cut each setting at a carriage return, which would end the SQL comment.
     for setting in postgres_settings(&definition).filter_map(|it| it.split('\r').next()) {
         writeln!(output, "{SETTING_COMMENT}{setting}").map_err(io_failed)?;
     }

@@ -35,9 +35,9 @@ const DONE: &str = "done";
 const ENDS_WITH_CLIENT: &str = "SET client_connection_check_interval = '2s'";
 /// The start of the custom format of `pg_dump`.
 const ARCHIVE_MAGIC: &[u8; 5] = b"PGDMP";
-/// Precedes each setting of the database in the first comments of an exported SQL dump.
+/// Prefix of the comments at the start of an exported SQL dump that record the database's settings.
 pub(super) const SETTING_COMMENT: &str = "-- Setting of the database: ";
-/// Bounds the memory for those comments.
+/// Maximum bytes read while looking for the settings comments, to bound memory.
 const COMMENTS_BYTES_MAX: u64 = 1 << 20;
 /// Name of a table that exists while an import runs. MariaDB cannot import in one transaction, so this keeps
 /// a partial import from being taken for a complete one.
@@ -55,7 +55,7 @@ const MARIADB_PROGRAMS: &str = "SELECT 1 FROM information_schema.routines WHERE 
 pub enum Purpose {
     /// `scpctl db import`, into any database.
     Import,
-    /// A push, which leaves a database with tables alone.
+    /// The initial import by a push. It is skipped if the database already has tables.
     Seed,
     /// A project's import. The database was created for this dump, and also gets its settings.
     Restore,
@@ -68,7 +68,8 @@ pub struct Load {
     pub attempt: Option<Attempt>,
     /// The last checkpoint that an earlier attempt saved.
     pub checkpoint: Option<String>,
-    /// The operation has created the database, and no application is bound to it. Any other may hold somebody's writes.
+    /// Whether the database may be emptied: the operation created it, and no application is bound to it. Any
+    /// other database may hold users' writes.
     pub is_disposable: bool,
 }
 
@@ -112,7 +113,7 @@ fn marker(attempt: Attempt) -> String {
     format!("scp_import_{}", attempt.operation.simple())
 }
 
-/// The name by which later attempts find this one's session.
+/// The session name by which later attempts find this attempt's database session.
 fn session(attempt: Attempt) -> String {
     format!("{}_{}", marker(attempt), attempt.number)
 }
@@ -150,7 +151,8 @@ impl Import<'_> {
         if load.has_reached(COMMITTING)
             && !target.query(&format!("SELECT to_regnamespace('{marker}')"))?.is_empty()
         {
-            // The ended session may not have waited for a replica. This commit does.
+            // The earlier session's commit may not have reached a replica. Make another commit, which waits
+            // for one.
             target.query(&format!("COMMENT ON SCHEMA {marker} IS 'complete'"))?;
         } else if !load.has_reached(DONE) {
             if load.purpose != Purpose::Import && !target.query(POSTGRES_TABLES)?.is_empty() {
@@ -212,7 +214,7 @@ impl Import<'_> {
         let is_partial = tables.lines().any(|table| table == MARKER) && tables.lines().count() > 1;
         match self.load.purpose {
             Purpose::Restore if is_partial => self.clear().map(|()| true),
-            // Somebody may have written to the database since.
+            // Do not clear the partial import, because users may have written to the database since.
             _ if is_partial => Err(Error::failed(format!("an earlier import into {name} was interrupted"))
                 .because(format!("its database {database} has a part of the dump, and the table {MARKER}"))
                 .remedy(format!(
@@ -291,9 +293,11 @@ pub(super) fn postgres_settings(sql: &str) -> impl Iterator<Item = &str> {
     sql.lines().filter_map(|it| Some(it.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1))
 }
 
-/// Reads only the comments before the first statement: a row's text may look like one.
+/// Reads the database's settings from a dump's leading comments. Stops at the first statement, because row
+/// data could look like such a comment.
 fn commented_settings(dump: impl Read, engine: Engine) -> io::Result<Vec<String>> {
-    // MariaDB's client would also execute its own commands in a statement.
+    // Accept only a plain collation name, because MariaDB's client would also execute client commands
+    // embedded in the statement.
     let is_collation = |it: &str| {
         it.strip_prefix("COLLATE ")
             .is_some_and(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))

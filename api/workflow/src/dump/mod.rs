@@ -28,7 +28,8 @@ use crate::{
     job::{Job, Outcome},
 };
 
-/// One statement can rightly be silent for hours, so a job depends on whether its database answers others.
+/// Interval at which a job's database is probed. One statement can legitimately be silent for hours, so a job
+/// fails only if the database stops answering other clients.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A dump to import.
@@ -101,7 +102,8 @@ impl DatabaseLogin {
     }
 }
 
-/// A failure is only a warning: the dump's outcome stands, and nobody knows the user's password.
+/// Removes the temporary user. A failure is only a warning, because the dump's result is unaffected and
+/// nobody knows the user's password.
 async fn remove_temporary_user(login: Option<DatabaseLogin>, host: &dyn Host) -> Result<()> {
     let Some(DatabaseLogin { name, user: Some(user), .. }) = login else { return Ok(()) };
     let change = DatabaseChange { without_user: Some(user.clone()), ..Default::default() };
@@ -146,7 +148,8 @@ pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {
 async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result<Outcome> {
     let client = host.client().await?;
     if host.attempt().is_some_and(|it| it.number > 1) {
-        // The lost runner's server may have been the primary too.
+        // On a retry, wait for the database first: the server that ran the previous attempt may also have
+        // been its primary.
         crate::wait::works(host, client, &client.get_resource::<Database>(&login.id, None).await?).await?;
     }
     let unresponsive = async {

@@ -33,7 +33,7 @@ pub struct Login {
     pub engine: Engine,
     /// The engine's major version.
     pub version: Option<String>,
-    /// The database within it, and whether the request has named it.
+    /// The logical database, and whether the request named it.
     pub database: String,
     pub is_database_stated: bool,
     pub user: String,
@@ -93,10 +93,11 @@ impl<'a> Target<'a> {
     /// options.
     pub fn mariadb(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        // A password in ~/.my.cnf would win over ours.
+        // Skip option files, because a password in `~/.my.cnf` would override ours.
         command.args(self.login.password.as_ref().map(|_| "--no-defaults"));
         command.args(["--host=127.0.0.1", "--port", &self.port.to_string(), "--user", &self.login.user]);
-        // The tunnel has verified the city. The client of MariaDB 11 would warn that it cannot.
+        // The tunnel has already verified the city's certificate. Without this option, MariaDB 11's client
+        // would warn that it cannot verify the server.
         command.arg("--skip-ssl-verify-server-cert").stderr(self.context.errors());
         if let Some(password) = &self.login.password {
             command.env("MYSQL_PWD", password);

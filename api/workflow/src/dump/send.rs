@@ -25,7 +25,8 @@ const COMMITTING: &str = "scp-import-committing";
 const MISSING_EXTENSION: &str = "scp-import-needs ";
 /// psql's exit code for an SQL error, as opposed to a lost connection.
 const PSQL_SQL_ERROR: i32 = 3;
-/// MariaDB's warnings that it stored another value than the given one, which it does outside strict mode.
+/// Codes of MariaDB's warnings that it stored a different value from the given one, which it does outside
+/// strict mode.
 const VALUE_WARNINGS: [u16; 6] = [1048, 1264, 1265, 1292, 1366, 1406];
 const WARNINGS_SHOWN_MAX: usize = 5;
 pub(super) const NOTHING: &str = "nothing was imported";
@@ -52,7 +53,7 @@ struct Progress {
 struct Sent {
     progress: Progress,
     status: ExitStatus,
-    /// The second reading of the dump, which can fail if the file has changed.
+    /// The result of the second pass over the dump, which can fail if the file has changed since the first.
     translated: std::result::Result<(), DumpError>,
 }
 
@@ -77,7 +78,7 @@ impl Import<'_> {
         }
     }
 
-    /// Reads all of the dump, and sends nothing.
+    /// Checks the whole dump without sending anything to the database.
     pub(super) fn check(&self) -> Result<Report> {
         self.target.context.say(&format!("Checking {}.", self.shown()));
         self.translate(&mut io::sink()).map_err(|error| self.refusal(error).because(NOTHING))
@@ -221,7 +222,7 @@ impl Import<'_> {
         progress
     }
 
-    /// The options to repeat in a remedy.
+    /// The command-line options to repeat in a suggested command.
     fn flags(&self) -> String {
         let login = self.target.login;
         let project = login.project.as_ref().filter(|it| *it != "default");
@@ -289,9 +290,10 @@ impl Import<'_> {
     }
 }
 
-/// Statements that list the extensions that only the platform can install, and then fail if there are any.
+/// Returns two statements: one lists the needed extensions that only the platform can install, and the other
+/// fails if there are any.
 fn extension_checks(extensions: &BTreeSet<String>) -> [String; 2] {
-    // Anything else is left to CREATE EXTENSION, and so needs no quoting here.
+    // Check only plain names, which need no quoting here. `CREATE EXTENSION` deals with any others.
     let is_plain = |name: &&String| name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
     let names: Vec<&str> = extensions.iter().filter(is_plain).map(String::as_str).collect();
     let missing = format!(

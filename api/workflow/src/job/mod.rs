@@ -78,7 +78,7 @@ impl Job {
         }
     }
 
-    /// Whether the job has an input. One without takes data out of the city.
+    /// Whether the job reads an input file. A job without one exports data from the city.
     pub fn has_input(&self) -> bool {
         match self {
             Self::ImportDump(..) | Self::UnpackShare(_) => true,

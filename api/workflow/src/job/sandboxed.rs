@@ -38,7 +38,7 @@ pub enum Ask {
     Output,
     /// The connection leads to the database's primary.
     Database,
-    /// This and the following ones get the reply `null` when they are done.
+    /// This request and the following variants are answered with `null` when they are done.
     Save(Checkpoint),
     Say(String),
     End(Result<Outcome>),
@@ -106,7 +106,8 @@ struct Sandbox {
 }
 
 impl Sandbox {
-    /// The last lines, each shortened: MariaDB's client repeats a failed statement with all of its rows.
+    /// Returns the last lines of error output. Each is shortened, because MariaDB's client repeats a failed
+    /// statement with all of its rows.
     fn last_errors(&self) -> io::Result<Vec<String>> {
         const LINES: usize = 12;
         (&self.errors).rewind()?;
@@ -137,7 +138,7 @@ impl Context for Sandbox {
     }
 
     fn say(&self, text: &str) {
-        // Without its runner, the job fails at its next read or write.
+        // Ignore a failure: if the runner is gone, the job fails at its next read or write.
         let _ = request::<()>(&Ask::Say(text.into()));
     }
 
@@ -155,7 +156,7 @@ impl Context for Sandbox {
     }
 }
 
-/// The job's input. A seek takes a new connection.
+/// The job's input, streamed from the runner. Each seek opens a new connection.
 struct StoredInput {
     length: u64,
     position: u64,
@@ -170,7 +171,7 @@ impl Read for StoredInput {
         let connection = self.connection.take().map_or_else(|| open(&Ask::Input(self.position)), Ok)?;
         let count = self.connection.insert(connection).read(buffer)?;
         self.position += count as u64;
-        // A lost runner must not look like the end of the file.
+        // Treat an early end as an error, so that a lost runner does not look like the end of the file.
         Some(count).filter(|count| *count > 0).ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 }

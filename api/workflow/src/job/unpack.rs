@@ -25,7 +25,8 @@ fn command(dir: &str) -> String {
     )
 }
 
-/// Runs the job. A mount waits for its server for ever, so this fails once the share has not worked for the host's limit.
+/// Runs the job that unpacks an archive into a share. An NFS mount would wait for its server for ever, so
+/// this fails once the share has been down for the host's wait limit.
 pub async fn fill(share: &str, file: &str, host: &dyn Host) -> Result<()> {
     let client = host.client().await?;
     let share = wait::volume(host, client, share).await?;
@@ -59,6 +60,7 @@ fn unpack(context: &dyn Context) -> io::Result<()> {
         return Err(io::Error::other("tar ended with an error"));
     }
     copied?;
-    // Closed files are durable, but the modes and times of directories are not yet. A change of a name commits the journal.
+    // Create and remove a directory to force a journal commit. Closed files are already durable, but the
+    // modes and times of directories are not.
     tempfile::tempdir_in(MOUNT)?.close()
 }

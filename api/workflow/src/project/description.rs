@@ -13,7 +13,8 @@ use crate::{Error, Exit, Result};
 
 /// Version of the export format. It is raised when an older `scpctl` would import an export wrongly.
 pub const FORMAT: u32 = 1;
-/// The format of an export with a staff-only site, which release 0.3 would import as a public one.
+/// Format version of an export with a staff-only site. It makes release 0.3 refuse the export, instead of
+/// importing the site as public.
 pub const STAFF_ONLY_FORMAT: u32 = 2;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -264,7 +265,7 @@ impl Description {
         self.networks.iter().any(|it| it.name == network.name && it.spec.external_network.is_none())
     }
 
-    /// Removes the objects that have no data yet, and names them with all else that an export lacks.
+    /// Removes the objects that have no data yet, and lists them with everything else that the export omits.
     pub async fn note_omissions(&mut self, client: &Client) -> Result<()> {
         let (id, notes) = (&self.project.id, &mut self.not_exported);
         for it in self.images.extract_if(.., |it| it.pending.is_some()) {
@@ -303,8 +304,8 @@ impl Description {
         Ok(())
     }
 
-    /// Fails unless each application's newest release is the exported one, because its settings describe the
-    /// newest.
+    /// Fails unless each application's newest release is the exported one, because an application's settings
+    /// describe its newest release.
     pub fn require_settled(&self) -> Result<()> {
         let Some(it) = self.apps.iter().find(|it| it.spec.next_release.is_some()) else { return Ok(()) };
         let (name, project) = (&it.name, &self.project.name);

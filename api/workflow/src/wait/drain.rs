@@ -5,14 +5,15 @@ use scp_client::{client::Client, v1};
 use super::{SLOW_WORK_S, until};
 use crate::{Host, Result, text::count};
 
-/// Waits until a node has no VMs, instances or shares any more, and takes the writes of no database.
+/// Waits until a node has no VMs, instances, shares or database primaries left.
 pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Node> {
     host.extend_wait(SLOW_WORK_S);
     until(host, "the drain", "scpctl vm list --all-projects shows what is still there", || async {
         let node = client.get_node(id).await?;
         let count = |number, what| count(to_usize(number), what);
         let (vms, primaries) = (node.vms, node.database_primaries);
-        // A server of release 0.1 does not count a guest that is still ending, but its processors.
+        // Release 0.1 does not count a guest that is still shutting down as a VM, but it does count the
+        // guest's vCPUs.
         if vms == 0 && node.database_members == 0 && node.allocated.vcpus > 0 {
             return Ok(Err(format!("{} still has guests that are shutting down", node.name)));
         }
@@ -52,7 +53,7 @@ pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) 
         forced.filter_map(|it| it.details.get("vm")?.as_str()).collect()
     };
     for id in forced {
-        // An operator may not see the names of tenants' VMs.
+        // Fall back to the id, because an operator may not be allowed to see the names of tenants' VMs.
         let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);
         host.say(format!("warning: VM {name} did not shut down, and was switched off by force."));
     }

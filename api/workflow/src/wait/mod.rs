@@ -51,7 +51,7 @@ pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::
     let database = until(host, "the database", &format!("scpctl db show {id}"), || async {
         let database = client.get_resource::<v1::Database>(id, None).await?;
         let phases = database.spec.members.iter().map(|it| {
-            // The driver reports a replica that starts before its primary as failing.
+            // Show this as a wait: the driver reports a replica that starts before its primary as failing.
             if it.message.as_deref().is_some_and(|text| text.contains("it waits for the primary to answer")) {
                 return format!("{} waits for the primary to answer", it.node.name);
             }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{Error, Exit, Host, Result};
 
-/// Deadline of a probe request. It is longer than a server waits for a service.
+/// Deadline of a probe request. It is longer than the server's own timeout for the probe.
 const PROBE_DEADLINE: Duration = Duration::from_secs(30);
 /// Routers and proxies follow a change within moments, so a failed probe is repeated quickly for this long.
 const QUICK_RETRY_FOR: Duration = Duration::from_millis(300);
@@ -18,7 +18,8 @@ const QUICK_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A service that has just been started is expected to fail its probes for this long.
 const STARTUP_TIME: Duration = Duration::from_secs(15);
 
-/// The progress text for a failed probe. The reason appears once the wait is long, and always before its time-out.
+/// Returns the progress text for a failed probe. The reason is shown once the wait gets long, and always
+/// before the timeout.
 pub(super) fn progress(host: &dyn Host, started: Instant, found: ProbeResult) -> String {
     let is_early = started.elapsed() < STARTUP_TIME.min(host.wait_limit() / 2);
     if is_early { "waiting for it to answer".into() } else { found.reason }
@@ -37,7 +38,8 @@ pub(super) async fn problem(
         .filter(|it| !matches!(it.state, ServiceState::Working | ServiceState::Stopped) && !it.needs_upgrade))
 }
 
-/// Why a VM that is reported as running does not work. A guest that is booting is no obstacle: it may never write to its disk.
+/// Returns why a VM that is reported as running does not work. A guest that still seems to be booting counts
+/// as working, because it may never write to its disk.
 pub async fn vm_obstacle(host: &dyn Host, client: &Client, id: &str) -> Result<Option<String>> {
     match problem(host, client, "vms", id).await.map_err(Error::from) {
         Ok(found) => Ok(found.filter(|it| it.state != ServiceState::Starting).map(|it| it.reason)),

@@ -68,7 +68,8 @@ fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
         return Verdict::Hopeless("later releases have replaced it".into());
     };
     match found.phase.as_str() {
-        // Where nothing else serves, a release is live with its first healthy instance.
+        // Keep waiting for the other instances: if no older release is serving, a release goes live with its
+        // first healthy instance.
         "live" if is_completing(it) => Verdict::Waiting(health(it)),
         "live" | "retired" => Verdict::Reached,
         "failed" => Verdict::Hopeless(found.message.clone().unwrap_or_default()),
@@ -95,14 +96,15 @@ fn health(it: &v1::App) -> String {
     format!("{} of {} instances are healthy", healthy(it), it.wanted_instances)
 }
 
-/// Waits for the application as a change has returned it, and returns its last state.
+/// Waits for the rollout of a change. `changed` is the application as the change returned it. Returns the
+/// application's final state.
 pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application> {
     let client = host.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
     let is_stopped = matches!(changed.spec.phase, AppPhase::Stopped | AppPhase::Stopping);
     let (id, release) = (changed.id.clone(), changed.spec.next_release.filter(|_| !is_stopped));
     let start = Instant::now();
     let (mut now, mut progress) = (changed, Progress::new(&id, release, host));
-    // The release may have been staged already.
+    // Read a persistent application's log from the start, because its release may have been staged already.
     progress.read_at = release.and(now.spec.persistent_share.as_ref()).map(|_| start);
     // Why the last request got no answer, such as a city without a leader.
     let mut outage: Option<Error> = None;
@@ -112,7 +114,7 @@ pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application
             None => judge(&now.spec, release),
         };
         progress.print(&now, &verdict).await;
-        // The city itself ends a build or a release command that hangs.
+        // Do not time out during a build or a release command: the city itself ends those if they hang.
         let is_preparing = |it: &v1::AppInstance| ["build", "stage", "release"].contains(&it.name.as_str());
         if outage.is_none()
             && (now.spec.awaited_runtime.is_some() || now.spec.instances.iter().any(is_preparing))
@@ -173,11 +175,11 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
              scpctl app delete {name} --purge && scpctl share delete {share}"
         ));
     }
-    // The last lines may not be written yet.
+    // Wait briefly, because the last log lines may not be written yet.
     sleep(logs::POLL).await;
     let query = AppLogQuery { lines: Some(FAILURE_LINES), release, ..AppLogQuery::default() };
     if let Ok(log) = client.app_log(v1::App::PATH, &now.id, &query).await {
-        // Every health check of every instance logs the same error.
+        // Drop duplicates, because every health check of every instance logs the same error.
         let mut seen = BTreeSet::new();
         error.why.extend(log.lines.iter().filter(|line| seen.insert(&line.text)).map(logs::brief));
     }
@@ -213,7 +215,8 @@ impl<'a> Progress<'a> {
     }
 
     async fn print(&mut self, now: &Application, verdict: &Verdict) {
-        // An operation has little room for notes, and needs it for its warnings.
+        // Inside an operation, add no notes for progress. Space for notes is limited, and is needed for
+        // warnings.
         if self.host.attempt().is_some() {
             let what = if let Verdict::Waiting(what) = verdict { Some(what) } else { None };
             return self.host.waiting(what.map(|what| format!("{}: {what}", now.name)));
@@ -221,7 +224,7 @@ impl<'a> Progress<'a> {
         let release = now.spec.releases.iter().find(|it| Some(it.number) == self.release);
         let is_preparing = release.is_some_and(|it| matches!(it.phase.as_str(), "building" | "preparing"));
         if self.read_at.is_some_and(|at| at.elapsed() >= logs::POLL || *verdict == Verdict::Reached) {
-            // The rollout does not depend on its log.
+            // Ignore errors in reading the log, because the rollout does not depend on it.
             let lines = self.tail.next(self.host).await.unwrap_or_default();
             let is_shown = |line: &&v1::AppLogLine| match line.source.as_str() {
                 "stage" => line.text.contains("warning: "),
@@ -250,7 +253,7 @@ impl<'a> Progress<'a> {
 
     /// Fails once no node has been able to take a missing instance for some time.
     async fn check_placement(&mut self, now: &Application, client: &Client) -> Result<()> {
-        // A release that has an instance becomes live with as many as fit.
+        // One placed instance is enough: the release then goes live with as many instances as fit.
         if now.spec.awaited_runtime.is_some()
             || now.spec.instances.iter().any(|it| Some(it.release) == self.release)
         {

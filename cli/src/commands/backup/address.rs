@@ -37,7 +37,8 @@ pub struct TargetLogin {
     region: Option<String>,
 }
 
-/// Not a value parser of clap, whose errors would print a password in the URL.
+/// Parses a target's URL. This is not a clap value parser, because clap's errors would print a password in
+/// the URL.
 pub fn location(url: &str) -> Result<TargetLocation> {
     TargetLocation::from_url(url).map_err(|why| CliError::usage(format!("the target's URL: {why}")))
 }

@@ -60,7 +60,7 @@ pub(super) async fn list(order: &List, app: &App) -> Result<()> {
     print(&schedules, resource::rows::<BackupSchedule>, &services, app)
 }
 
-/// Labels select only schedules.
+/// Lists the services' backups. Returns none for a label selector, because labels select only schedules.
 async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
     if order.label.selector.is_some() {
         return Ok(Vec::new());
@@ -73,7 +73,8 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
         .await
     {
         Ok(list) => Ok(list.items),
-        // Release 0.3 lacks the route. The list of schedules reports an unknown project.
+        // Release 0.3 lacks the route. If the project is unknown instead, the listing of schedules reports
+        // that.
         Err(ClientError::Problem(problem)) if problem.status == 404 => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }

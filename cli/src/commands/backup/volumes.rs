@@ -27,7 +27,7 @@ use crate::{
 };
 
 const MINUTE_MS: u64 = 60_000;
-/// The first Monday of the epoch.
+/// Offset of the first Monday after the Unix epoch.
 const MONDAY_MS: u64 = 4 * 24 * 60 * MINUTE_MS;
 
 #[derive(Debug, clap::Args)]
@@ -165,7 +165,7 @@ fn of_volume(it: &VolumeBackups) -> String {
     format!("{}: {last}{checked}{failure}", it.volume.name)
 }
 
-/// A volume of that name, or else a project.
+/// Resolves a name to a volume, or else to a project.
 async fn find(what: &str, app: &App) -> Result<(Option<String>, Option<String>)> {
     let client = app.client().await?;
     let volume = client.get_resource::<Volume>(what, app.within(what).as_deref()).await;
@@ -257,7 +257,7 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
             Err(error) => failure = Some(error),
         }
     }
-    // Schedules that share a folder list each other's.
+    // Remove duplicates, because schedules that share a folder list each other's backups.
     found.sort_by(|(_, a), (_, b)| b.at.cmp(&a.at).then_with(|| a.id.cmp(&b.id)));
     found.dedup_by(|(_, a), (_, b)| a.id == b.id);
     match failure {

@@ -159,7 +159,8 @@ impl Dumps {
         }
     }
 
-    /// Removes the user of the dumps that this machine has read, also for an export that was killed.
+    /// Removes the export's database user from all databases, including one left by an export that was
+    /// killed.
     pub async fn remove_user(&self, project: &str, app: &App) -> Result<()> {
         let client = app.client().await?;
         let change = DatabaseChange { without_user: Some(self.user.clone()), ..Default::default() };

@@ -318,8 +318,8 @@ impl Directory {
         Err(error.because(format!("to do without one, add for example: --without {object}")))
     }
 
-    /// Forgets expired or lost snapshots, so that a repeat replaces them. Their complete files are replaced
-    /// too, because a VM's disks must be from the same moment.
+    /// Forgets expired or lost snapshots, so that the next run takes new ones. Files already downloaded from
+    /// them are replaced too, because a VM's disks must be from the same moment.
     fn forget_snapshots(&mut self, lost: &[v1::ExportSnapshot], items: &[Item<'_>]) -> Result<()> {
         let parts = self.parts()?;
         for snapshot in lost {
@@ -369,7 +369,8 @@ impl Directory {
         let file = File::open(&output).map_err(failed)?;
         let size_bytes = file.metadata().map_err(failed)?.len();
         let sha256 = blocking(move || checksums::of_file(&file, out)).await.map_err(failed)?;
-        // The journal comes first, so that it knows every file. An entry without its file is downloaded again.
+        // Write the journal before placing the file, so that it lists every file. An entry without its file
+        // is downloaded again.
         let held = self.path.join(UNFINISHED).join(contents::OUTPUT);
         fs::rename(&output, &held).map_err(failed)?;
         self.journal

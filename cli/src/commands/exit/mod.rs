@@ -51,7 +51,8 @@ fn create_private(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Runs work that takes as long as its files are large, so that signals and connections are served meanwhile.
+/// Runs file work that may take long on a blocking thread, so that signals and connections are served
+/// meanwhile.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("the work does not panic")
 }

@@ -26,7 +26,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 const CURSOR: &str = "cursor";
 
-/// A sparse file, and beside it the number of its bytes that are durable. Its name identifies the contents.
+/// A partial download: a sparse file, with a record of how many of its bytes are durable. Its name identifies
+/// the contents.
 pub struct Partial {
     path: PathBuf,
     file: File,
@@ -92,8 +93,8 @@ impl Snapshots {
         }
     }
 
-    /// Takes one snapshot for the disks of each VM, and one for each other volume. A volume that gets none is
-    /// read as it is when its turn comes.
+    /// Takes one snapshot for the disks of each VM, and one for each other volume. A volume that cannot have
+    /// one is read live later.
     pub async fn take(&mut self, project: &str, missing: &[Item<'_>], app: &App) -> Result<()> {
         let mut groups = BTreeMap::<&str, (&str, Vec<String>)>::new();
         for it in missing.iter().filter(|it| self.of(**it).is_none()).filter_map(|it| volume_of(*it)) {
@@ -150,7 +151,7 @@ pub async fn download(volume: &str, snapshot: &str, dir: &Path, to: &Path, app: 
     match received {
         Ok(()) => file.finish(to).map_err(failed),
         Err(error) => {
-            // The earlier cursor is valid too.
+            // Ignore a failure to save the position: the previously saved one is valid too.
             let _ = file.save();
             Err(error)
         }

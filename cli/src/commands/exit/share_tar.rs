@@ -19,13 +19,14 @@ const EXPORTED: &str = "files";
 
 /// Reads the file system in `scratch/disk` without mounting it, so that it needs no privileges.
 pub fn write(scratch: &Path, disk: &str, output: &File) -> Result<()> {
-    // The copy is of a mounted file system: this replays its journal.
+    // The copy was taken while the file system was mounted, so replay its journal.
     let checked = E2FSCK.run(&["-f", "-p", disk], scratch)?;
     if !matches!(checked.status.code(), Some(0..=3)) {
         return Err(E2FSCK.failure(&checked));
     }
     let dumped = DEBUGFS.run(&["-R", &format!("rdump /{EXPORTED} ."), disk], scratch)?;
-    // debugfs reports failures only in its output, after a line with its version. The files of a share have no owners.
+    // debugfs reports failures only in its output, after a line with its version. Ignore ownership errors,
+    // because a share's files have no owners.
     let errors = String::from_utf8_lossy(&dumped.stderr);
     let is_harmless =
         |line: &str| line.starts_with("debugfs ") || line.contains(" while changing ownership of ");
@@ -54,7 +55,7 @@ fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Resul
             archive.append_link(&mut header, name, fs::read_link(&path)?)?;
             continue;
         }
-        // The header has the mode already, which may forbid reading.
+        // Make the entry readable. Its original mode, which may forbid reading, is already in the header.
         fs::set_permissions(&path, Permissions::from_mode(0o700))?;
         if metadata.is_file() {
             archive.append_data(&mut header, name, File::open(&path)?)?;
@@ -84,10 +85,11 @@ pub fn remove_tree(root: &Path) -> io::Result<()> {
     if root.exists() { fs::remove_dir_all(root) } else { Ok(()) }
 }
 
-/// Refuses what no export writes. The archive is unpacked only in a sandbox of the city, which has nothing but the share.
+/// Refuses an archive with entries that no export writes. The archive is unpacked only in a sandbox of the
+/// city, which can access nothing but the share.
 pub fn check(file: &File) -> io::Result<()> {
     let mut archive = tar::Archive::new(file);
-    // The library holds a long name in memory.
+    // Read raw entries and limit long names, because the library would hold a name of any size in memory.
     for entry in archive.entries_with_seek()?.raw(true) {
         let entry = entry?;
         let kind = entry.header().entry_type();

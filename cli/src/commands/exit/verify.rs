@@ -28,7 +28,8 @@ use crate::{
     output::{Out, bytes},
 };
 
-/// Size limit of the files that are held in memory. An object takes about a kilobyte, and user data up to 88.
+/// Size limit of the files that are held in memory. An object takes about a kilobyte, and its user data up to
+/// 88 kilobytes.
 const TEXT_BYTES_MAX: u64 = 128 << 20;
 const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 
@@ -146,7 +147,7 @@ impl Verified {
         if description.project.id != statement.project.id {
             return Err(refused(DESCRIPTION, "it describes another project than the city signed for"));
         }
-        // A parser's message could quote a secret.
+        // Drop the parser's message, because it could quote a secret.
         let secrets = serde_json::from_str(&listed_text(dir, SECRETS, &checksums)?)
             .map_err(|error| refused(SECRETS, format!("line {} is not valid", error.line())))?;
         let paths = |it: &Description| it.items().into_iter().map(Item::path).collect::<Vec<_>>();

@@ -220,7 +220,8 @@ fn is_order_over(it: &Certificate) -> bool {
     it.issued.is_some() && !it.interim || it.failure.is_some()
 }
 
-/// `target` is where the host name must lead, and `command` the command that orders again.
+/// Fails if a certificate's order has failed. `target` is where the host name must point, and `command` is
+/// the command that orders it again.
 fn check_order(it: &Certificate, target: &str, command: &str) -> Result<()> {
     let host = &it.host;
     match it.failure.as_ref().filter(|_| it.issued.is_none() || it.interim) {

@@ -58,7 +58,7 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
     let taken =
         follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await;
     let image = match taken {
-        // Release 0.3 refuses the parameter, and always copies.
+        // Release 0.3 refuses the parameter, and always copies, so retry without it.
         Err(error)
             if error.exit == Exit::Usage
                 && error.why.iter().chain([&error.what]).any(|it| it.contains("standalone")) =>
@@ -176,7 +176,8 @@ pub(crate) fn silence_max(app: &App) -> Duration {
     Duration::from_secs(app.global.timeout.max(SECONDS_MIN))
 }
 
-/// Builds the error for a stalled download. A hung server keeps its connections open.
+/// Builds the error for a stalled download. Only a timeout detects this, because a hung server keeps its
+/// connections open.
 pub(crate) fn stalled(silence: Duration) -> CliError {
     CliError::new(
         Exit::Unavailable,

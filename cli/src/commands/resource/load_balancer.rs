@@ -251,7 +251,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     finish(&client.change_resource(name, app.within(name).as_deref(), &change).await?, &change, app).await
 }
 
-/// Certificates follow the routes.
+/// Finishes a change: provides certificates for added routes, deletes those of removed routes, and waits if
+/// requested.
 async fn finish(it: &Resource<LoadBalancer>, change: &LoadBalancerChange, app: &App) -> Result<()> {
     for route in &change.add_routes {
         let set = certificate::provide(&certificate::host(route), it.project.as_ref(), None, app).await?;

@@ -138,7 +138,7 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
 
 async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Options) -> Result<()> {
     let client = app.client().await?;
-    // Unless all of them exist, nothing is prompted for and nothing is done.
+    // Resolve all names first, so that nothing is prompted for or deleted unless all exist.
     let mut found = Vec::new();
     for name in names {
         found.push(client.get_resource::<T>(name, app.within(name).as_deref()).await?);
@@ -179,7 +179,7 @@ async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: 
     }
     let query = v1::CreateQuery { protected: is_protected.then_some(true) };
     let made: Resource<T> = app.client().await?.create_with(T::PATH, order, query).await?;
-    // Release 0.3 ignores the query.
+    // Release 0.3 ignores the `protect` parameter, so set the protection separately.
     if is_protected && !made.protected {
         deletion::protect(app, T::PATH, &made.id, &made.name, true).await?;
     }

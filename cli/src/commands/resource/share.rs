@@ -10,8 +10,8 @@ use crate::{
     quantity, wait,
 };
 
-/// NFS mount options. `hard` makes a takeover a pause instead of an error, and `timeo` keeps that pause
-/// short.
+/// NFS mount options. `hard` turns a failover of the share's server into a pause instead of an error, and
+/// `timeo` keeps that pause short.
 const MOUNT_OPTIONS: &str = "vers=4.1,hard,timeo=20,nosuid,nodev";
 
 /// File systems that applications and VMs share, and that survive their servers

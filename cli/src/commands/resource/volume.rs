@@ -245,8 +245,8 @@ async fn vm_of(app: &App, volume: &str) -> Result<Option<String>> {
     Ok(found.spec.vm.map(|vm| vm.id))
 }
 
-/// False only if the volume is known to stem from another image. Servers of release 0.2 refuse the field `revert`, and revert
-/// such a volume without it.
+/// Whether the volume may have been created from this image; false only if it is known not to be. Servers of
+/// release 0.2 refuse the field `revert`, and revert a volume of another image without it.
 async fn may_stem_from(app: &App, volume: &str, image: &str) -> Result<bool> {
     let client = app.client().await?;
     let found = client.get_resource::<Volume>(volume, app.within(volume).as_deref()).await?;

@@ -11,7 +11,8 @@ use crate::{
     terminal, wait,
 };
 
-/// Repairs count as finished when none has succeeded for this long. A volume without a VM needs a head first.
+/// Repairs count as finished when none has succeeded for this long. This allows for starting the head of a
+/// volume without a VM.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(30);
 
 fn sum(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> u64 {

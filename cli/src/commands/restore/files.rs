@@ -125,7 +125,8 @@ fn report(args: &Files, origin: &FilesOrigin, saved: &Saved, local: &str, app: &
         format!("Saved {} ({}) as {}.\n", count(saved.files, "file"), bytes(saved.size_bytes), clean(local));
     app.out.data(&json!({ "backup": origin, "path": local, "saved": saved }), |_| line)?;
     if origin.kind == "app" && !origin.deleted {
-        // A name could select another application without this command's --project.
+        // Suggest the id where the name could select another application, since the suggested command has no
+        // `--project`.
         let is_plain = app.global.project.is_none() && args.name == origin.name;
         let name = if is_plain { &origin.name } else { &origin.id };
         let (local, path) = (quoted(local), quoted(&args.path));

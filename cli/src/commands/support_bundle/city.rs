@@ -30,7 +30,7 @@ use crate::{
     output::duration_ms,
 };
 
-/// Allowed in every item.
+/// The fields that the bundle may include for every kind of item.
 const COMMON: &str = "id name kind phase since created_at project.name node.name";
 const STATUS: &str = "~sentence health city country answered_by software leader time tunnel_encryption ~notes \
     offered allocated overcommit vms nodes.id nodes.name nodes.zone nodes.phase nodes.role nodes.silent_since \
@@ -127,7 +127,8 @@ pub async fn collect(client: &Client, deadline: Duration) -> (Vec<Item>, String)
     (items, state)
 }
 
-/// The sentences of other events can name people, or repeat what they typed.
+/// Fetches recent events. Keeps the message only for some kinds of subject, because the others can name
+/// people, or repeat what they typed.
 async fn recent_events(client: &Client) -> client::Result<Vec<v1::Event>> {
     const SUBJECTS_WITH_SENTENCE: [&str; 5] = ["node", "vm", "volume", "image", "database"];
     let query = v1::EventQuery { newest: true, limit: Some(v1::LIMIT_MAX), ..v1::EventQuery::default() };
@@ -194,7 +195,7 @@ pub fn json_item<T: Serialize>(name: String, allowed: &str, response: &Result<T>
     Item { name, content }
 }
 
-/// The rest of a path, and the redaction of the string at its end.
+/// A rule for one allowed field: the rest of its path, and the function that redacts its string value.
 type Rule<'a> = (&'a str, fn(&str) -> String);
 
 fn rule(word: &str) -> Rule<'_> {

@@ -33,7 +33,8 @@ use crate::{
     output::{bytes, count, fields, table},
 };
 
-/// Longer than the client waits for one silent node, so that it can still try the next one.
+/// Deadline for collecting one item. It is longer than the client waits for one unresponsive node, so that it
+/// can still try the next.
 const ITEM_DEADLINE: Duration = Duration::from_secs(15);
 /// The error code for a caller without a context. On a server it means that the socket of `scpd` is absent too.
 const NO_CONTEXT: &str = "no_context";
@@ -143,7 +144,8 @@ fn reason(error: &CliError) -> String {
     redact::secrets(&format!("{}{causes}", error.what))
 }
 
-/// Runs a request with a deadline. The client gets a moment more, since its own error names the cause.
+/// Runs a request with a deadline. Adds a little slack, so that the client times out first, since its error
+/// names the cause.
 async fn within<T>(deadline: Duration, request: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(deadline + Duration::from_secs(1), request).await.unwrap_or_else(|_| {
         let what = format!("scpd did not respond within {} s", deadline.as_secs());

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 pub const MARK: &str = "[redacted]";
 
-/// Ends of the names of fields whose value is a secret or identifies a person, as in `password=…` or `"token": …`.
+/// Suffixes of the names of fields whose value is a secret or identifies a person, as in `password=…` or
+/// `"token": …`.
 const PRIVATE_FIELDS: &[&str] = &[
     "password",
     "passwd",
@@ -45,7 +46,8 @@ const TENANT_WORDS: &[&str] = &[
     "share",
     "operation",
 ];
-/// Shorter runs of letters and digits are names rather than keys.
+/// Minimum length at which a run of letters and digits is masked as a key. Shorter runs are more likely
+/// names.
 const KEY_LENGTH_MIN: usize = 24;
 
 /// Removes credentials, keys, mail addresses, the paths of URLs, and all lines but the first.
@@ -128,7 +130,7 @@ fn secret_start(text: &str) -> Option<usize> {
         PRIVATE_FIELDS.iter().any(|field| name.ends_with(field)).then_some(at + 1)
     });
     let start = SECRET_STARTS.iter().filter_map(|start| lower.find(start)).chain(values).min()?;
-    // A cut inside `https://user:password@host` would hide the `@` from `mask`.
+    // Cut before a whole URL: a cut inside `https://user:password@host` would hide the `@` from `mask`.
     let word = lower[..start].rfind(' ').map_or(0, |space| space + 1);
     Some(lower[word..start].find("://").map_or(start, |scheme| word + scheme + 3))
 }
@@ -161,7 +163,7 @@ fn quotation(text: &str, from: usize) -> Option<usize> {
 
 fn mask(word: &str) -> String {
     if let Some((scheme, rest)) = word.split_once("://") {
-        // The path of a webhook is its secret.
+        // Mask the path too, because a webhook's path is its secret.
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let host = if path.contains('@') { "" } else { authority.rsplit('@').next().unwrap_or_default() };
         let path = if path.len() > 1 { format!("/{MARK}") } else { path.to_owned() };
@@ -178,7 +180,8 @@ fn mask(word: &str) -> String {
     runs.collect()
 }
 
-/// Ids are UUIDs in lower case or 16 hexadecimal digits, so they do not count.
+/// Whether a run of characters looks like a key. Ids (lower-case UUIDs, or 16 hexadecimal digits) do not
+/// count.
 fn is_key(run: &str) -> bool {
     let has_capital = run.contains(|c: char| c.is_ascii_uppercase());
     let has_long_part = run.split(['-', '_']).any(|part| part.len() >= KEY_LENGTH_MIN);

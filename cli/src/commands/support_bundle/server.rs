@@ -14,10 +14,11 @@ use crate::{app::App, daemon, flags};
 
 const SYSTEMD: &str = "/run/systemd/system";
 const ALWAYS: &str = "/";
-/// About 10 MB, most of which are successful reads that the bundle omits.
+/// Number of log lines to read: about 10 MB, most of which are successful reads that the bundle omits.
 const LOG_LINES: &str = "50000";
 
-/// A file's name, a path without which the fact does not apply to this server, and the command.
+/// The facts to collect. Each has a file name, a path that must exist for it to apply to this server, and a
+/// command.
 const FACTS: &[(&str, &str, &str)] = &[
     ("os-release", ALWAYS, "cat /etc/os-release"),
     ("kernel", ALWAYS, "uname -a"),
@@ -30,7 +31,7 @@ const FACTS: &[(&str, &str, &str)] = &[
     ("processes", ALWAYS, "ps -eo pid,ppid,stat,pcpu,rss,etime,wchan:24,comm"),
     ("block-devices", ALWAYS, "lsblk -o NAME,TYPE,SIZE,ROTA,RO,FSTYPE,MODEL,MOUNTPOINT"),
     ("raid", "/proc/mdstat", "cat /proc/mdstat"),
-    // The types are listed because a share without a server would block df.
+    // List the types explicitly, because a mounted share whose server is down would block `df`.
     ("file-systems", ALWAYS, "df -h --output -t ext4 -t xfs -t btrfs -t zfs -t vfat -t tmpfs -t overlay"),
     ("addresses", ALWAYS, "ip -statistics address"),
     ("routes", ALWAYS, "ip route show table all"),
@@ -43,7 +44,7 @@ const FACTS: &[(&str, &str, &str)] = &[
         "systemctl show scpd -p ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp",
     ),
 ];
-/// The same, for output with free text.
+/// Like `FACTS`, for commands whose output has free text.
 const TEXTS: &[(&str, &str, &str)] = &[
     ("scpd-flags", flags::FILE, "sed -n /^SCPD_FLAGS=/p /etc/default/scpd"),
     ("scpd-starts", SYSTEMD, "journalctl --no-pager -o short-iso -n 500 -u scpd -t systemd"),
@@ -93,7 +94,7 @@ async fn of_scpd(app: &App, deadline: Duration) -> Vec<Item> {
     };
     log.extend(["-n", LOG_LINES]);
     let log = run(&log, deadline).await;
-    // In its own thread, so that it does not use up the deadlines of other items.
+    // Redact in a separate thread, so that it does not use up the deadlines of other items.
     let log = tokio::task::spawn_blocking(move || log.map(|text| redact::log(&text))).await;
     let log = log.unwrap_or_else(|_| Err("the log cannot be redacted".to_owned()));
     let node_fields = "city node node_name software api_address other_addresses data_dir config";

@@ -15,7 +15,8 @@ use scp_model::{
 use scp_state::{State, apps::AppRecord};
 use serde_json::{Value, json};
 
-/// Not `localhost`: to MySQL's clients that means a socket, whatever the port.
+/// Database host in an instance's environment. Not `localhost`, because MySQL clients then use a Unix socket
+/// and ignore the port.
 const HOST: &str = "127.0.0.1";
 
 pub(super) fn of(
@@ -56,7 +57,8 @@ pub(super) fn of(
         set("DB_PASSWORD", binding.password.clone());
     }
     let is_composed = template.program.is_composed();
-    // Vendors' images give their own meaning to names such as PORT and DB_HOST.
+    // Services with their own images get only the `SCP_` variables, because vendors' images give their own
+    // meaning to names such as `PORT` and `DB_HOST`.
     env.retain(|name, _| !is_composed || name.starts_with("SCP_"));
     env.extend(template.env.clone());
     if !is_composed {
@@ -78,7 +80,7 @@ fn url(engine: Engine, binding: &Binding) -> String {
     format!("{scheme}://{user}:{}@{HOST}:{}/{schema}", escaped(password), engine.port())
 }
 
-/// Percent-encoded (RFC 3986).
+/// Percent-encodes `text` (RFC 3986).
 fn escaped(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     text.bytes()

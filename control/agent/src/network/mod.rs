@@ -33,7 +33,7 @@ use scp_state::State;
 
 const DNS_PORT: u16 = 53;
 
-/// The network cards of a VM: the one that it was created with first.
+/// Returns the NICs of a VM, starting with the one that it was created with.
 pub(crate) fn cards(state: &State, vm: &Vm) -> Vec<Card> {
     let mut ports: Vec<_> = state.ports_of(vm.id).collect();
     ports.sort_by_key(|(port, spec)| (spec.mac != Some(vm.spec.mac), port.created_at, port.id));
@@ -45,7 +45,7 @@ pub(crate) fn cards(state: &State, vm: &Vm) -> Vec<Card> {
         .collect()
 }
 
-/// The order for this node.
+/// Builds the desired network configuration of this node.
 pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
     let uplinks: Vec<ResourceId> = state.each::<ExternalNetwork>().map(|(network, _)| network.id).collect();
     let mut network = state.surroundings_of(me);
@@ -68,7 +68,7 @@ pub fn node_network(state: &State, me: NodeId) -> NodeNetwork {
     network
 }
 
-/// The floating IP of the applications' router, if this node answers at it.
+/// The floating IP of the HTTP router, if this node currently serves that address.
 fn router_address(state: &State, me: NodeId, uplinks: &[ResourceId]) -> Option<OwnFloating> {
     let (external, address) = state.app_settings().address.filter(|_| state.apps.router_node == Some(me))?;
     let uplink = uplinks.iter().position(|network| *network == external)?;
@@ -80,8 +80,8 @@ pub(crate) fn router_of(state: &State, network: ResourceId) -> Option<NetNumber>
     Domain::around(state, network).map(|domain| domain.number)
 }
 
-/// Networks that have ports on a node or are entered there, and those that a router joins to them, with the numbers of their
-/// routers.
+/// The networks that this node must set up, each with its router's number: networks that have a port or an
+/// entrance here, and all networks that a router joins to them.
 pub(crate) fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNumber)> {
     let domains = domains_here(state, me);
     domains.values().flat_map(|it| it.networks.iter().map(|network| (*network, it.number))).collect()
@@ -110,12 +110,13 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     here.into_iter().filter_map(|network| Domain::around(state, network)).map(|it| (it.number, it)).collect()
 }
 
-/// Whether clients from outside come to a database through this node. Each node has a proxy, so one that is up suffices.
+/// Whether external clients reach the database through this node. Every node runs a database proxy, so any
+/// one node that is up suffices.
 fn is_entered_here(state: &State, me: NodeId, id: ResourceId, database: &Database) -> bool {
     database.outside.is_some() && state.entrance(id) == Some(me)
 }
 
-/// Networks that are joined by a router, or one alone.
+/// A set of networks joined by a router, or a single network without one.
 struct Domain {
     number: NetNumber,
     networks: BTreeSet<ResourceId>,
@@ -185,8 +186,9 @@ impl Builder<'_> {
         self.router
     }
 
-    /// Static routes, and the ranges that they and address pairs add to the inside. A range is left out once it conflicts
-    /// with the servers' or an external network. Connected subnets take precedence over routes.
+    /// Adds the static routes, and marks the ranges of routes and allowed address pairs as internal. Skips a
+    /// range that conflicts with the servers' network or an external network. Connected subnets take
+    /// precedence over routes.
     fn add_inner_ranges(&mut self, domain: &Domain) {
         let (state, networks) = (self.state, &domain.networks);
         let is_connected =
@@ -204,7 +206,7 @@ impl Builder<'_> {
         self.router.inner_ranges = pairs.map(|pair| pair.range).filter(is_inner).chain(routed).collect();
     }
 
-    /// The IPv4 addresses that several ports of the network have as a pair.
+    /// Records the IPv4 addresses that are an allowed address pair of several ports in the network.
     fn add_shared(&mut self, network: ResourceId) {
         let users = self.state.users_of(ResourceKey { kind: Kind::Network, id: network });
         let mut seen = BTreeSet::new();
@@ -218,7 +220,8 @@ impl Builder<'_> {
         }
     }
 
-    /// The addresses that a port's guest may use besides its own. A port that is in use keeps its MAC to itself.
+    /// The allowed address pairs of a port: addresses that its guest may use besides its own. A pair cannot
+    /// use the MAC of another port that is in use.
     fn pairs(&self, port: &Port, own: Mac) -> BTreeSet<(IpRange, Mac)> {
         let state = self.state;
         if port.options.address_pairs.is_empty() && !port.options.has_no_port_security {
@@ -246,8 +249,9 @@ impl Builder<'_> {
         pairs.filter(is_usable).collect()
     }
 
-    /// The address of a pair that other nodes deliver to the pair's port: one in a subnet of the network that no VM, instance
-    /// or service has.
+    /// Returns an allowed address pair's address if other nodes should deliver its traffic to the pair's
+    /// port. That requires a single address in one of the network's subnets that no VM, instance or service
+    /// uses.
     fn delivered(&self, network: ResourceId, range: IpRange) -> Option<IpAddr> {
         let state = self.state;
         let address =
@@ -268,7 +272,8 @@ impl Builder<'_> {
             .then_some(address)
     }
 
-    /// Floating addresses whose ports are forwarded: from here, or from the node that is their entrance.
+    /// Adds the floating IPs that have port forwards, which are served by this node or by their entrance
+    /// node.
     fn forward(&mut self, domain: &Domain) {
         let Some(joined) = domain.networks.first().map(|network| self.state.joined_by(*network)) else {
             return;
@@ -387,7 +392,8 @@ impl Builder<'_> {
         }
     }
 
-    /// A database, as guests reach it; and clients from outside, if they come through this node.
+    /// Returns the services through which guests reach a database, and external clients too if they enter
+    /// through this node.
     fn services(&mut self, id: ResourceId, database: &Database) -> Vec<Service> {
         let ports = [0, 1].map(|further| database.engine.port() + further);
         let outside =
@@ -425,7 +431,7 @@ impl Builder<'_> {
         })
     }
 
-    /// The place of what its groups admit together.
+    /// Returns the index of the policy that combines the rules of the port's security groups.
     fn policy(&mut self, port: &Port) -> usize {
         let policy = if scp_mutant::on("groups-admit-everybody") {
             everybody()
@@ -452,7 +458,8 @@ impl Builder<'_> {
         Some(Floating { address: floating.address?, uplink, leads_to: LeadsTo::Port(floating.target(port)?) })
     }
 
-    /// The floating IP of a port that only reserves an address leads to the guest that has the address as a pair.
+    /// If a port only reserves an address, routes its floating IP to the guest that has this address as an
+    /// allowed address pair.
     fn floating_of_pairs(&mut self, network: ResourceId, pairs: &BTreeSet<(IpRange, Mac)>) {
         let addresses: BTreeSet<IpAddr> =
             pairs.iter().filter_map(|(range, _)| self.delivered(network, *range)).collect();
@@ -478,7 +485,8 @@ fn everybody() -> Policy {
     Policy { rules: [Rule { protocol: Protocol::Any, from: Source::Range(range) }].into() }
 }
 
-/// Whether two states give the same order, by a comparison of pointers; it may miss that they do.
+/// Whether two states yield the same network configuration. Compares pointers, so false negatives are
+/// possible.
 pub fn is_same(a: &State, b: &State) -> bool {
     a.resources.ptr_eq(&b.resources)
         && a.compute.vms.ptr_eq(&b.compute.vms)

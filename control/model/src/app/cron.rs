@@ -15,7 +15,7 @@ const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 const ZONE_PREFIX: &str = "CRON_TZ=";
 const ALL_HOURS: u64 = (1 << 24) - 1;
 
-/// The name of a schedule's time zone, and its fields.
+/// Splits a schedule into the name of its time zone and its fields.
 pub fn split_zone(schedule: &str) -> (Option<&str>, &str) {
     let split =
         schedule.trim_start().strip_prefix(ZONE_PREFIX).and_then(|it| it.split_once(char::is_whitespace));
@@ -42,14 +42,14 @@ impl Offsets {
         minute.saturating_add_signed(i64::from(offset_s / 60))
     }
 
-    /// The local clock's highest reading before this minute.
+    /// The latest local time that the clock had shown before this minute.
     fn reached_before(self, minute: u64) -> u64 {
         let change = minute.min(self.changed_at.0 / MINUTE_MS);
         self.local(minute.saturating_sub(1)).max(self.local(change.saturating_sub(1)))
     }
 }
 
-/// Each field is a set of bits.
+/// A cron schedule. Each field is a bit set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Schedule {
     minutes: u64,
@@ -57,7 +57,7 @@ pub struct Schedule {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// Both day fields are restricted, and then either suffices.
+    /// Both day fields are restricted, so a match in either suffices.
     is_either_day: bool,
 }
 
@@ -120,13 +120,15 @@ fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> R
 }
 
 impl Schedule {
-    /// The start of the last minute after `after`, and up to `now`, in which the job is due. It looks at each minute.
+    /// The start of the last minute after `after`, and up to `now`, in which the job is due. Tests each
+    /// minute in turn.
     pub fn last_due(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         self.last_due_in(Offsets::default(), after, now)
     }
 
-    /// The same in a time zone. A local time that is skipped is due at the change, and one that is repeated is due only the
-    /// first time. A job for all hours keeps its interval instead.
+    /// Like `last_due`, in a time zone. If a clock change skips the job's local time, the job is due at the
+    /// change; if it repeats that time, the job is due only once. A job that runs every hour keeps its
+    /// interval instead.
     pub fn last_due_in(&self, zone: Offsets, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let is_due = |minute: &u64| {
             let local = zone.local(*minute);

@@ -41,31 +41,32 @@ use crate::{
     site::Site,
 };
 
-/// Where a web process listens in its sandbox: the value of `PORT`.
+/// Port on which a web process listens in its sandbox: the value of `PORT`.
 pub const PORT: u16 = 8080;
-/// Where the package is in a sandbox.
+/// Path of the package inside a sandbox.
 pub const CODE_DIR: &str = "/app";
 
-/// Of web instances. More belong in several applications.
+/// Maximum number of web instances. Larger deployments should be split into several applications.
 pub const INSTANCES_MAX: u8 = 50;
-/// Of each instance, unless its owner says otherwise.
+/// Default memory of each instance.
 pub const MEMORY_MIB: u64 = 512;
-/// The default for a member of a database that a push creates. Thirty applications fit on three servers of 24 GiB.
+/// Default memory of a member of a database that a push creates. Thirty applications fit on three servers of
+/// 24 GiB.
 pub const DATABASE_MEMORY_MIB: u64 = 256;
-/// A release fails when no node has been able to take any of its instances for so long.
+/// A release fails when no node has been able to take any of its instances for this long.
 pub const PLACEMENT_MINUTES_MAX: u64 = 10;
 
-/// What is asked for.
+/// The spec of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct App {
-    /// Each change creates a release.
+    /// Each change of the template creates a release.
     pub template: Template,
     pub scale: Scale,
     pub power: Power,
     pub site: Site,
-    /// Where its instances have their ports. None asked for: the project's own network.
+    /// The network of the instances' ports; `None` means the project's own network.
     pub network: Option<ResourceId>,
-    /// Of those ports. None asked for: the project's `default`.
+    /// Security groups of the instances' ports; `None` means the project's `default` group.
     pub groups: Option<BTreeSet<ResourceId>>,
     pub cron: BTreeMap<Name, CronJob>,
     pub publication: Option<Box<publication::Publication>>,
@@ -87,24 +88,24 @@ impl App {
     }
 }
 
-/// What a release is made of.
+/// The contents and settings of a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
-    /// An [archive](crate::image::Image::is_archive).
+    /// The package, stored as an [archive](crate::image::Image::is_archive).
     pub package: ImageId,
     pub program: Program,
     pub env: BTreeMap<String, String>,
     pub memory_mib: u64,
-    /// The most that an instance can use. Nothing is reserved on its node.
+    /// The most vCPUs that an instance can use. None are reserved on its node.
     pub vcpus: u64,
-    /// One for each engine, because each engine has one port at `localhost`.
+    /// At most one binding per engine, because each engine has one port at `localhost`.
     pub databases: BTreeMap<Engine, Binding>,
     pub mounts: Vec<Mount>,
-    /// How often a restart was requested.
+    /// Number of restarts requested so far.
     pub restarts: u64,
-    /// Of a package that was installed from another city's catalog.
+    /// Set if the package was installed from another city's catalog.
     pub origin: Option<Box<publication::SignedOrigin>>,
-    /// None: what an instance writes outside its mounts ends with the instance.
+    /// If `None`, data that an instance writes outside its mounts is lost with the instance.
     #[serde(default, with = "Since::<4>")]
     pub persistence: Option<Persistence>,
 }
@@ -126,17 +127,17 @@ impl Template {
         }
     }
 
-    /// The shares that its instances use. One may occur more than once.
+    /// The shares that the instances use. A share may occur more than once.
     pub fn shares(&self) -> impl Iterator<Item = ResourceId> {
         self.persistence.iter().map(|it| it.share).chain(self.mounts.iter().map(|it| it.share))
     }
 
-    /// The share on whose server its instances run.
+    /// The share on whose server the instances run.
     pub fn local_share(&self) -> Option<ResourceId> {
         self.persistence.as_ref().filter(|it| it.access == FileAccess::Local).map(|it| it.share)
     }
 
-    /// Whether its instances depend on a database or a share.
+    /// Whether the instances depend on a database or a share.
     pub fn has_services(&self) -> bool {
         !self.databases.is_empty() || self.shares().next().is_some()
     }
@@ -166,23 +167,23 @@ pub struct CronJob {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct InstanceKey {
     pub app: ResourceId,
-    /// The index of the command that placed it, and therefore unique in the city.
+    /// The index of the command that placed the instance, and therefore unique in the city.
     pub epoch: Epoch,
 }
 
 impl InstanceKey {
-    /// The name of its network namespace.
+    /// The name of the instance's network namespace.
     pub fn namespace(self) -> String {
         format!("scp-instance-{}", self.epoch.0)
     }
 
-    /// The id of the archive that it produces if it is a build.
+    /// The id of the archive that the instance produces if it is a build.
     pub fn archive(self) -> ImageId {
         ImageId::from_u128(self.app.0.as_u128() ^ u128::from(self.epoch.0))
     }
 }
 
-/// What serves a package.
+/// The runtime that serves a package.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Runtime {
     #[default]
@@ -227,7 +228,8 @@ impl fmt::Display for Runtime {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
     pub runtime: Runtime,
-    /// The [root](crate::root) that its owner or its package has chosen, such as `php8.4`.
+    /// The runtime's [root](crate::root) file system that the owner or the package has chosen, such as
+    /// `php8.4`.
     pub root: Option<Name>,
     /// Dependencies have to be installed, or there is a `build_command`.
     pub needs_build: bool,
@@ -235,11 +237,12 @@ pub struct Program {
     pub build_command: Option<String>,
     /// Runs once for each release, with its databases and shares, before its instances start.
     pub release_command: Option<String>,
-    /// The web process; none: the runtime's own server, or the entry point of an OCI image.
+    /// The command of the web process; `None` uses the runtime's own server, or the entry point of an OCI
+    /// image.
     pub command: Option<String>,
-    /// What PHP and the static runtime serve; empty: the whole package.
+    /// Directory that PHP and the static runtime serve; empty for the entire package.
     pub document_root: String,
-    /// The URL path below which it is served, such as `/market`; empty: `/`.
+    /// The URL path below which the application is served, such as `/market`; empty for `/`.
     pub prefix: String,
     /// URL paths that are served from directories, without the web process.
     pub static_dirs: BTreeMap<String, String>,
@@ -250,21 +253,25 @@ pub struct Program {
     /// The web server in the sandbox uses TLS itself, for rewrite rules that test `%{HTTPS}`.
     pub has_inner_tls: bool,
     pub health: HealthCheck,
-    /// The paths at which local files were laid over the package. They usually hold passwords, and are not published.
+    /// Paths in the package that were overwritten with the user's local files. These usually hold passwords,
+    /// so they are not published.
     pub overlays: BTreeSet<String>,
-    /// An OCI image runs as its configuration says, with the owners of its files. False: as user 1000, as in release 0.3.
+    /// If true, an OCI image runs with its own configuration and file owners. If false, it runs as user 1000,
+    /// as in release 0.3.
     #[serde(default, with = "Since::<4>")]
     pub honours_image: bool,
-    /// None: as in release 0.3, private files are served, and the prefix is a link.
+    /// If `None`, private files are served and the prefix is a link, as in release 0.3.
     #[serde(default, with = "Since::<4>")]
     pub serving: Option<serving::Serving>,
-    /// The settings that users have stated, by their keys in `scp.toml`, each with the name of its file; empty for a flag.
+    /// The settings that users have set explicitly. Maps each `scp.toml` key to the name of the file that set
+    /// it, or to an empty string for a command-line flag.
     #[serde(default, with = "Since::<4>")]
     pub stated: BTreeMap<String, String>,
-    /// The root for a program that chooses none: the city's default at the first push. None: that of release 0.3.
+    /// The root file system to use if `root` is not set: the city's default at the first push. `None` means
+    /// the default of release 0.3.
     #[serde(default, with = "Since::<4>")]
     pub default_root: Option<Name>,
-    /// Further Debian packages of its root.
+    /// Additional Debian packages to install in the root file system.
     #[serde(default, with = "Since::<4>")]
     pub packages: BTreeSet<String>,
     #[serde(default, with = "Since::<4>")]
@@ -275,14 +282,14 @@ pub struct Program {
 }
 
 impl Program {
-    /// None: its runtime has no versions.
+    /// The root file system that the program needs; `None` if its runtime has no versions.
     pub fn root_spec(&self) -> Option<RootSpec> {
         let original = || Software::Language(self.runtime).original().map(Recipe::name);
         let name = self.root.clone().or_else(|| self.default_root.clone()).or_else(original)?;
         Some(RootSpec { name, packages: self.packages.clone() })
     }
 
-    /// Whether its package only names an image, which its build [pulls](pull).
+    /// Whether the package only names an image, which the build [pulls](pull).
     pub fn is_pulled(&self) -> bool {
         self.runtime == Runtime::Oci && self.needs_build && self.build_command.is_none()
     }
@@ -299,11 +306,11 @@ impl Program {
     }
 }
 
-/// When an instance counts as started.
+/// The check that decides when an instance counts as started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCheck {
     pub kind: HealthKind,
-    /// A new instance that is not healthy by then has failed.
+    /// A new instance that is not healthy within this time has failed.
     pub timeout_s: u32,
 }
 
@@ -328,11 +335,12 @@ pub enum HealthKind {
 /// A directory of an instance that is on a share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// Relative to the package, or absolute.
+    /// The directory's path in the instance: relative to the package, or absolute.
     pub path: String,
     /// The share's volume.
     pub share: ResourceId,
-    /// Relative to the share; empty: all of it. If it does not exist, it is created with the package's files at `path`.
+    /// The directory relative to the share; empty for the entire share. If it does not exist, it is created
+    /// with the package's files at `path`.
     pub directory: String,
 }
 
@@ -343,12 +351,13 @@ pub struct Binding {
     pub user: Name,
     pub password: String,
     pub schema: Name,
-    /// Any user name, password and database name is accepted in the sandbox, and stands for the three above.
+    /// If set, the sandbox accepts any user name, password and database name, and replaces them with the
+    /// three fields above.
     pub accepts_any_login: bool,
-    /// Of `DATABASE_URL`; none: `postgresql` or `mysql`.
+    /// URL scheme of `DATABASE_URL`; defaults to `postgresql` or `mysql`.
     pub scheme: Option<String>,
-    /// The host names of the databases that this one is a restored copy of. In the sandbox they stand for `localhost`.
-    /// The IP addresses among them are unreachable instead.
+    /// If the database is a restored copy, the host names of its originals. In the sandbox these names
+    /// resolve to `localhost`; IP addresses in the list are made unreachable instead.
     #[serde(default, with = "Since::<4>")]
     pub former_hosts: Vec<String>,
 }

@@ -16,56 +16,56 @@ use crate::{
     network::{IpRange, node::Mac},
 };
 
-/// An instance on this node. The order never changes while the instance exists.
+/// Instructs the driver to run an instance on this node. The contents never change while the instance exists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnsureInstance {
     pub key: InstanceKey,
-    /// Of the application.
+    /// Name of the application.
     pub name: Name,
-    /// What logs call it, such as `web.0`, `build` or `cron.cleanup`.
+    /// The instance's name in logs, such as `web.0`, `build` or `cron.cleanup`.
     pub label: String,
     pub release: u64,
     pub work: Work,
     /// The file in the image store: a tar archive, compressed with zstd, of the package or of a build's result.
     pub code: Digest,
-    /// The same for its [root](Program::root_spec). None: the node's packages serve.
+    /// The archive of the instance's [root](Program::root_spec). If `None`, the node's packages are used.
     pub root: Option<Digest>,
     pub program: Program,
-    /// Complete, except for what the runtime adds.
+    /// The complete environment, except for what the runtime adds.
     pub env: BTreeMap<String, String>,
-    /// Of each sandbox, unless its service has a limit.
+    /// Memory limit of each sandbox, unless its service sets its own.
     pub memory_mib: u64,
     pub vcpus: u64,
-    /// At most one for each engine.
+    /// At most one binding per engine.
     pub databases: BTreeMap<Engine, Binding>,
     pub mounts: Vec<Mount>,
     /// The application's host names. Health checks send the first.
     pub hosts: Vec<String>,
-    /// None: it has only loopback.
+    /// The instance's NIC; `None` if it has only loopback.
     pub card: Option<InstanceCard>,
     /// The release is live and has a database or a share, so a start that fails is probably waiting for one of them.
     #[serde(default)]
     pub waits_for_services: bool,
     #[serde(default)]
     pub persistence: Option<Persistence>,
-    /// How the release is merged into the persistent files first. None: they are used as they are.
+    /// How the release is first merged into the persistent files. If `None`, they are used as they are.
     #[serde(default)]
     pub merge: Option<Conflicts>,
-    /// It is a test restore, and reaches neither the mail relay nor the router.
+    /// The instance belongs to a test restore, so it can reach neither the mail relay nor the router.
     #[serde(default)]
     pub is_isolated: bool,
-    /// The service whose image, variables and mounts it uses.
+    /// The service whose image, variables and mounts the instance uses.
     #[serde(default)]
     pub service: Option<Name>,
 }
 
 impl EnsureInstance {
-    /// None: it runs the application's own program.
+    /// Returns `None` if the instance runs the application's own program.
     pub fn own_service(&self) -> Option<&Service> {
         self.program.services.get(self.service.as_ref()?)
     }
 
-    /// The share whose file system it uses directly, on the share's server.
+    /// The share whose file system the instance uses directly, on the share's server.
     pub fn local_share(&self) -> Option<ResourceId> {
         self.persistence.as_ref().filter(|it| it.access == FileAccess::Local).map(|it| it.share)
     }
@@ -99,7 +99,7 @@ pub struct InstanceCard {
 pub struct CardAddress {
     pub address: IpAddr,
     pub subnet: IpRange,
-    /// Also the DNS server.
+    /// The gateway, which is also the DNS server.
     pub gateway: IpAddr,
 }
 
@@ -109,13 +109,14 @@ pub struct InstanceFact {
     pub run: InstanceRun,
 }
 
-/// The values of a steady instance are constant, so they cause no reports.
+/// The run state of an instance. It has no value that changes while the instance is steady, because each
+/// change causes a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InstanceRun {
     /// A web instance that has not been healthy yet, or a build or task in progress.
     Starting,
     Healthy(Load),
-    /// A web instance that was healthy, and why it is not now. Its node restarts the process.
+    /// A web instance that was healthy and no longer is, with the reason. Its node restarts the process.
     Unhealthy(String),
     /// A build or task has ended with status 0.
     Succeeded,
@@ -128,36 +129,36 @@ pub enum InstanceRun {
     Degraded(String),
 }
 
-/// How much of its processor time an instance has used lately.
+/// The fraction of its allowed CPU time that an instance has used recently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Load {
-    /// Less than a quarter.
+    /// Load below 25 %.
     Low,
     Normal,
-    /// More than 70 %.
+    /// Load above 70 %.
     High,
 }
 
 /// A line of an application's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLine {
-    /// By its node's clock, in microseconds since 1970.
+    /// Microseconds since 1970, by the clock of the node that logged the line.
     pub time_us: u64,
     /// An instance's label, or `router`.
     pub source: String,
-    /// 0 for the router.
+    /// Release number; 0 for the router's lines.
     pub release: u64,
-    /// Of the instance; 0 for the router.
+    /// Epoch of the instance; 0 for the router's lines.
     pub epoch: u64,
     pub text: String,
 }
 
-/// Which lines of a log are wanted: the newest that match.
+/// Selects the newest matching lines of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogFilter {
     pub since_us: u64,
     pub lines_max: u64,
-    /// The beginning of a source.
+    /// A prefix of the source.
     pub source: Option<String>,
     pub release: Option<u64>,
     pub epoch: Option<u64>,

@@ -18,14 +18,15 @@ use crate::ResourceId;
 
 /// The directory of the share that holds the application's files.
 pub const DIRECTORY: &str = "persistent";
-/// Where the router connects to a persistent instance: the supervisor, which syncs files before it passes a response on.
+/// The supervisor's port, to which the router connects for a persistent instance. The supervisor syncs files
+/// before it passes a response on.
 pub const FRONT_PORT: u16 = 28080;
 /// The home directory in a persistent sandbox.
 pub const HOME_DIR: &str = "/home/user";
 /// A terminal task whose command names this file finds the application's [`FileChange`]s there, as a JSON array.
 pub const CHANGES_FILE: &str = "/run/scp/changes.json";
 
-/// The directory of the share that holds a path of the sandbox, which is relative to the package or absolute.
+/// Maps a path in the sandbox (absolute, or relative to the package) to the share's directory that stores it.
 pub fn directory_of(path: &str) -> String {
     let below = |dir: &str| path.strip_prefix(dir).filter(|rest| rest.is_empty() || rest.starts_with('/'));
     match (below(CODE_DIR), below(HOME_DIR)) {
@@ -86,7 +87,7 @@ impl Conflicts {
 /// A difference between an application's files and its package. A new directory is one change, with all of its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileChange {
-    /// Relative to the package, or absolute. That of a directory ends with `/`.
+    /// The path, relative to the package or absolute. A directory's path ends with `/`.
     pub path: String,
     pub change: ChangeKind,
     pub files: u64,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{CronJob, Program};
 use crate::{ImageId, Name, Timestamp, database::Engine};
 
-/// What another project or city needs to run a release.
+/// Everything that another project or city needs to run a release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publication {
     /// The release's package without its data and secrets: an archive of the application's project.
@@ -16,9 +16,9 @@ pub struct Publication {
     pub description: String,
     pub program: Program,
     pub databases: BTreeMap<Engine, NeededDatabase>,
-    /// The paths of its shared directories.
+    /// The paths of the release's shared directories.
     pub shared: Vec<String>,
-    /// The names of its variables.
+    /// The names of the release's variables.
     pub variables: BTreeSet<String>,
     pub cron: BTreeMap<Name, CronJob>,
     pub memory_mib: u64,
@@ -40,6 +40,6 @@ pub struct SignedOrigin {
     pub city: Name,
     pub name: Name,
     pub release: u64,
-    /// The entry as that city signed it.
+    /// The entry as the publishing city signed it.
     pub document: String,
 }

@@ -3,13 +3,14 @@
 //! The package is one file that names the image, and the build's result is an OCI image layout. Each push uploads a new
 //! package, and therefore pulls again; every other release uses the stored result.
 
-/// In the package: `REGISTRY/NAME:TAG`. In the build's result: the same with `@DIGEST`.
+/// The file that names the image. In the package it contains `REGISTRY/NAME:TAG`; in the build's result, the
+/// same with `@DIGEST`.
 pub const REFERENCE_FILE: &str = "image-reference";
 
-/// `USER@REGISTRY`. No other registry gets the login.
+/// The variable that holds `USER@REGISTRY`. No other registry gets the login.
 pub const USER_VARIABLE: &str = "SCP_REGISTRY_USER";
 pub const PASSWORD_VARIABLE: &str = "SCP_REGISTRY_PASSWORD";
 /// Certificates in PEM that a pull trusts, beside the server's and the city's.
 pub const CA_VARIABLE: &str = "SCP_REGISTRY_CA";
-/// These variables of an application reach only its pulls.
+/// Application variables that are used only to pull images, and are not passed to the application.
 pub const VARIABLES: [&str; 3] = [USER_VARIABLE, PASSWORD_VARIABLE, CA_VARIABLE];

@@ -11,46 +11,48 @@ use super::{Program, Runtime, Template};
 use crate::{Name, sandbox::RestartPolicy};
 
 pub const SERVICES_MAX: usize = 24;
-/// Docker's default.
+/// Default grace period for stopping a service, the same as Docker's.
 pub const STOP_GRACE_S: u32 = 10;
-/// An instance that takes a minute to end counts as hung.
+/// Maximum grace period for stopping, in seconds. An instance that takes a minute to end counts as hung.
 pub const STOP_GRACE_S_MAX: u32 = 30;
-/// The name of the application's own process beside its workers.
+/// The service name of the application's main process, when it also has workers.
 pub const WEB: &str = "web";
-/// An argument that starts like this names a variable of its service, and stands for that variable's value.
+/// A command argument with this prefix is a placeholder: it is replaced with the value of the service's
+/// variable of that name.
 pub const ARGUMENT_PREFIX: &str = "SCP_ARGUMENT_";
-/// Where terminals and backups show the named volumes.
+/// Directory in which terminals and backups show the named volumes.
 pub const VOLUMES_DIR: &str = "/volumes";
 
-/// Optional settings default to the image's.
+/// One service of an application. Optional settings default to the image's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// `REGISTRY/NAME:TAG`. None: a worker, which runs `command` with the application's code and runtime.
+    /// The image, as `REGISTRY/NAME:TAG`. `None` for a worker, which runs `command` with the application's
+    /// code and runtime.
     pub image: Option<String>,
-    /// Also discards the image's command.
+    /// Overrides the image's entrypoint, and also discards the image's command.
     pub entrypoint: Option<Vec<String>>,
     pub command: Option<Vec<String>>,
     pub user: Option<String>,
     pub working_dir: Option<String>,
     /// The port that gets the application's requests. At most one service has it.
     pub http_port: Option<u16>,
-    /// Further host names.
+    /// Additional host names of the service.
     pub aliases: BTreeSet<Name>,
     pub depends_on: BTreeMap<Name, StartCondition>,
     pub check: ServiceCheck,
     pub restart: RestartPolicy,
-    /// By their absolute paths in the sandbox.
+    /// Mounts, keyed by absolute path in the sandbox.
     pub mounts: BTreeMap<String, ServiceMount>,
     pub is_read_only: bool,
     /// PID 1 is a program that forwards signals and reaps orphans.
     pub has_init: bool,
     pub stop_signal: Option<String>,
     pub stop_grace_s: Option<u32>,
-    /// None: [`Template::memory_mib`].
+    /// Memory limit; defaults to [`Template::memory_mib`].
     pub memory_mib: Option<u64>,
 }
 
-/// What a service awaits of another before its first start in an instance.
+/// The condition that a dependency must meet before a service first starts in an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StartCondition {
     Started,
@@ -77,12 +79,13 @@ pub struct ServiceMount {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MountSource {
-    /// Shared by all services that name it. An empty name: the service's own. A seeded one starts with the image's files.
+    /// A volume shared by all services that name it. With an empty name it is the service's own. A seeded
+    /// volume starts with the image's files.
     Volume {
         name: String,
         is_seeded: bool,
     },
-    /// A file or directory of the merged package; empty: all of it.
+    /// A file or directory of the merged package; empty for the entire package.
     Package(String),
     Tmpfs,
 }
@@ -93,23 +96,23 @@ pub struct ServiceFact {
     pub name: Name,
     pub phase: ServicePhase,
     pub message: Option<String>,
-    /// Within this instance.
+    /// Number of restarts within this instance.
     pub restarts: u32,
-    /// With its digest.
+    /// The service's image, including its digest.
     pub image: Option<String>,
     pub memory_used_mib: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServicePhase {
-    /// For the services that it depends on.
+    /// The service waits for its dependencies.
     Waiting,
     Starting,
     Running,
     Unhealthy,
     Restarting,
     Completed,
-    /// It has failed, and its policy forbids a restart.
+    /// The service has failed, and its policy forbids a restart.
     Failed,
 }
 
@@ -127,7 +130,7 @@ impl ServicePhase {
     }
 }
 
-/// The source of a service's lines in the log.
+/// The `source` field of a service's log lines.
 pub fn log_source(service: &str) -> String {
     format!("{service}.0")
 }
@@ -143,7 +146,8 @@ pub fn variables(all: &BTreeMap<String, String>, service: Option<&Name>) -> BTre
     seen
 }
 
-/// Each service after those that it depends on. It omits services whose dependencies are circular or unknown.
+/// Orders the services so that each follows its dependencies. Omits services whose dependencies are circular
+/// or unknown.
 pub fn start_order(services: &BTreeMap<Name, Service>) -> Vec<&Name> {
     let mut order: Vec<&Name> = Vec::new();
     for _ in 0..services.len() {
@@ -157,7 +161,7 @@ pub fn start_order(services: &BTreeMap<Name, Service>) -> Vec<&Name> {
 }
 
 impl Program {
-    /// Whether it consists of services with images, and has no process of its own.
+    /// Whether the program consists of services with images, and has no process of its own.
     pub fn is_composed(&self) -> bool {
         self.runtime == Runtime::Oci && !self.services.is_empty()
     }
@@ -179,7 +183,8 @@ impl Program {
         self.routed_service().or_else(|| self.services.keys().next().cloned()).filter(|_| self.is_composed())
     }
 
-    /// Its services, including [`WEB`] beside workers. That one starts first, because it seeds the shared directories.
+    /// All services, including [`WEB`] beside workers. That service starts first, because it seeds the shared
+    /// directories.
     pub fn all_services(&self) -> BTreeMap<Name, Service> {
         let mut all = self.services.clone();
         if let Some(web) = self.routed_service().filter(|_| !self.is_composed()) {
@@ -191,12 +196,13 @@ impl Program {
         all
     }
 
-    /// The distinct images of its services.
+    /// The distinct images of the services.
     pub fn images(&self) -> BTreeSet<&str> {
         self.services.values().filter_map(|it| it.image.as_deref()).collect()
     }
 
-    /// Whether one build serves both. A new memory limit must not pull newer images.
+    /// Whether both programs can share one build. Of the services only the images are compared, so that a new
+    /// memory limit does not pull newer images.
     pub fn builds_like(&self, other: &Self) -> bool {
         let rest = |it: &Self| Self { services: BTreeMap::new(), ..it.clone() };
         self.images() == other.images() && rest(self) == rest(other)
@@ -210,7 +216,7 @@ impl Template {
         self.program.services.values().map(|it| it.memory_mib.unwrap_or(self.memory_mib)).chain(own)
     }
 
-    /// What a web instance takes of its node and of the quota.
+    /// Memory that one web instance uses on its node and in the quota.
     pub fn total_memory_mib(&self) -> u64 {
         self.memory_limits_mib().fold(0, u64::saturating_add)
     }

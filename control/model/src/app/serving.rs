@@ -6,23 +6,25 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// The only hidden directory that is public.
+/// The only directory starting with a dot that is served to clients.
 const WELL_KNOWN: &str = ".well-known";
-/// After an extension of the list, as in `shop.sql.gz`, `debug.log.1` and `shop.db-wal`. Digits count too.
+/// Suffixes that may follow a private file's extension, as in `shop.sql.gz`, `debug.log.1` and `shop.db-wal`.
+/// Numeric suffixes count too.
 const ENDINGS: &str = "gz xz zst bz2 zip 7z tar wal shm journal";
-/// After `.php`, they make Apache send the source code. Digits count too.
+/// Suffixes that, after `.php`, make Apache send the source code. Numeric suffixes count too.
 const COPIES_OF_CODE: &str = "txt dist sample example default new copy old bak";
 
-/// The rules by which a release is served.
+/// The rules that decide which of a release's files are served over HTTP.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Serving {
-    /// Served although they look private: files, directories and patterns such as `*.log`. `.` is the whole package.
+    /// Files, directories and patterns such as `*.log` that are served although they look private. `.` is the
+    /// entire package.
     pub allowed: BTreeSet<String>,
-    /// Files of the package that only their content shows to be private.
+    /// Files that must not be served because their content is private, although their names look harmless.
     pub denied: BTreeSet<String>,
     /// A file in the format of `htpasswd`. Every request needs one of its logins.
     pub login_file: Option<String>,
-    /// The page in the document root that answers for paths that are no files.
+    /// The page in the document root that is served when the requested path is not a file.
     pub fallback_page: Option<String>,
 }
 
@@ -39,7 +41,7 @@ pub enum Private {
     Hidden,
 }
 
-/// A kind, its extensions, and its complete names, in lower case.
+/// Each kind with its extensions and its complete file names, in lower case.
 const LIST: [(Private, &str, &str); 7] = [
     (Private::Dump, "sql dump dmp pgdump", ""),
     (Private::Database, "sqlite sqlite3 db db3 s3db mdb accdb frm ibd myd myi rdb", ""),
@@ -64,7 +66,7 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// A name without the last of its [`ENDINGS`].
+/// Strips the last suffix from a file name if it is one of [`ENDINGS`].
 fn without_ending(name: &str) -> Option<&str> {
     let (start, ending) = name.rsplit_once(['.', '-'])?;
     (is_digits(ending) || words(ENDINGS).any(|it| it == ending)).then_some(start)
@@ -76,7 +78,7 @@ fn is_copy_of_code(name: &str) -> bool {
 }
 
 impl Private {
-    /// `path` is relative to the directory that is served.
+    /// Classifies a file as private by its name. `path` is relative to the directory that is served.
     pub fn by_name(path: &str) -> Option<Self> {
         let path = path.to_ascii_lowercase();
         let name = path.rsplit('/').next().unwrap_or_default();
@@ -106,8 +108,8 @@ impl Private {
     }
 }
 
-/// A regular expression for PCRE and Java that matches all of a path for which [`Private::by_name`] has a result. It contains no
-/// blank, quotation mark or `#`.
+/// A regular expression for PCRE and Java that matches an entire path exactly when [`Private::by_name`]
+/// classifies it as private. It contains no blank, quotation mark or `#`.
 pub fn name_pattern() -> String {
     fn any<'a>(lists: impl IntoIterator<Item = &'a str>) -> String {
         lists.into_iter().flat_map(words).collect::<Vec<_>>().join("|").replace('.', r"\.")

@@ -16,25 +16,26 @@ use crate::{
     site::Issued,
 };
 
-/// Where builds fetch dependencies; none: the default of the package manager.
+/// Registries from which builds fetch dependencies; `None` means the package manager's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registries {
     pub pypi: Option<String>,
     pub npm: Option<String>,
     pub composer: Option<String>,
-    /// The mirror from which the city builds roots. With `-security` appended it has the security updates.
+    /// The Debian mirror from which the city builds root file systems. The same URL with `-security` appended
+    /// provides the security updates.
     #[serde(default, with = "Since::<4>")]
     pub debian: Option<String>,
 }
 
-/// The mail server that takes the city's mail.
+/// The mail server that relays the city's mail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MailRelay {
-    /// `smtp://…` or `smtps://…`, possibly with a user and a password.
+    /// The relay's URL, `smtp://…` or `smtps://…`, possibly with a user and a password.
     pub url: String,
     /// The envelope sender of all mail.
     pub sender: String,
-    /// `From:` gets the sender's address, and the original becomes `Reply-To:`.
+    /// If set, `From:` is replaced with `sender`, and the original address becomes `Reply-To:`.
     #[serde(default, with = "Since::<4>")]
     pub rewrites_from: bool,
     #[serde(default, with = "Since::<4>")]
@@ -55,18 +56,19 @@ impl MailRelay {
 pub struct MailOauth {
     pub token_url: String,
     pub client_id: String,
-    /// It is sealed in the state.
+    /// Stored sealed in the state.
     pub client_secret: String,
     pub scope: String,
 }
 
-/// The URL by which a relay is reached. One with a login requires TLS, whatever its options say.
+/// The URL used to connect to a mail relay. A relay with a login always requires TLS, whatever the URL's
+/// options are.
 pub fn relay_url(stated: &str) -> String {
     let Some(rest) = stated.strip_prefix("smtp://") else { return stated.to_owned() };
     let place = rest.split(['?', '#']).next().unwrap_or(rest);
     let (server, path) = place.split_at(place.find('/').unwrap_or(place.len()));
     let Some((_, host)) = server.rsplit_once('@') else { return stated.to_owned() };
-    // The option would move a URL without options from port 25 to 587.
+    // Make the port explicit, because adding the TLS option would change the default port from 25 to 587.
     let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let port = if has_port || rest.contains("tls=") { "" } else { ":25" };
     format!("smtp://{server}{port}{path}?tls=required")
@@ -75,7 +77,7 @@ pub fn relay_url(stated: &str) -> String {
 /// A URL without its login and its query, either of which may be a secret.
 pub fn without_login(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    // An unescaped password may contain any delimiter.
+    // Split at the last `@`, because an unescaped password may contain any delimiter.
     let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
     let place = place.split(['?', '#']).next().unwrap_or(place);
     let host = rest.split(['/', '?', '#']).next().unwrap_or(rest);
@@ -88,25 +90,27 @@ pub fn without_login(url: &str) -> String {
     }
 }
 
-/// A city has one such resource at most. The first application or load balancer creates it with the defaults.
+/// City-wide settings for applications. A city has at most one such resource. The first application or load
+/// balancer creates it with the defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppSettings {
-    /// Each application has a host name below it.
+    /// Parent domain of every application's host name.
     pub domain: String,
-    /// For all names below `domain`; none: the city's CA issues one.
+    /// Certificate for all names below `domain`; if `None`, the city's CA issues one.
     pub wildcard: Option<Issued>,
     pub http_port: u16,
     pub https_port: u16,
     /// The router is to have a floating IP as soon as an external network has one.
     pub wants_address: bool,
-    /// The external network and the address. Decided in `apply` where it is left open.
+    /// The router's external network and address. Assigned in `apply` if left open.
     pub address: Option<(ResourceId, Ipv4Addr)>,
     pub mail: Option<MailRelay>,
     pub acme: Option<Acme>,
     pub registries: Registries,
-    /// Roots that an administrator has added. Each replaces the one that the city would build under that name.
+    /// Root file systems that an administrator has added. Each replaces the root that the city would build
+    /// under that name.
     pub roots: BTreeMap<Name, AddedRoot>,
-    /// For everything that leaves the city, not only for applications.
+    /// Proxy for all traffic that leaves the city, not only that of applications.
     #[serde(default, with = "Since::<4>")]
     pub outbound_proxy: Option<OutboundProxy>,
     /// The proxies in front of the router whose `X-Forwarded-For` and `X-Forwarded-Proto` it accepts.
@@ -157,13 +161,13 @@ impl Default for AppSettings {
     }
 }
 
-/// The certificate authority that issues certificates for further host names.
+/// The ACME certificate authority that issues certificates for applications' additional host names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acme {
-    /// The URL of its directory.
+    /// The URL of the ACME directory.
     pub directory: String,
     pub contact: Option<String>,
-    /// PEM of the CA that signed the directory's own certificate; none: the system's are trusted.
+    /// PEM of the CA that signed the directory's own certificate; if `None`, the system's CAs are trusted.
     pub root: Option<String>,
     /// The account's credentials, once the leader has registered one.
     pub account: Option<String>,
@@ -172,7 +176,7 @@ pub struct Acme {
     pub external_account: Option<MacKey>,
     #[serde(default, with = "Since::<4>")]
     pub dns: Option<DnsUpdates>,
-    /// The project that alone gets certificates for a name and the names below it.
+    /// Maps a domain to the only project that may get certificates for it and its subdomains.
     #[serde(default, with = "Since::<4>")]
     pub names: BTreeMap<String, ProjectId>,
     /// Present if the leader obtains and renews [`AppSettings::wildcard`].
@@ -200,13 +204,13 @@ impl Acme {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MacKey {
-    /// For TSIG, `ALGORITHM:NAME`.
+    /// Key id; for TSIG, `ALGORITHM:NAME`.
     pub id: String,
-    /// In Base64.
+    /// The key, Base64-encoded.
     pub secret: String,
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl std::fmt::Debug for MacKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "MacKey({:?})", self.id)
@@ -223,7 +227,7 @@ pub struct DnsUpdates {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WildcardOrder {
-    /// When it was requested; none once ACME has issued it.
+    /// When the certificate was requested; `None` once ACME has issued it.
     pub pending_since: Option<Timestamp>,
     /// When the last order failed, and why.
     pub failure: Option<(Timestamp, String)>,
@@ -232,30 +236,32 @@ pub struct WildcardOrder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedRoot {
     pub archive: ImageId,
-    /// It gets no security updates.
+    /// The root no longer gets security updates.
     pub is_end_of_life: bool,
 }
 
-/// What a node has installed for applications.
+/// The software that a node has installed for applications.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppSupport {
-    /// With their versions. [`Runtime::Oci`] stands for sandboxes as such, which added roots need too.
+    /// The installed runtimes with their versions. [`Runtime::Oci`] means that the node can run sandboxes at
+    /// all, which root file systems added by an administrator also require.
     pub runtimes: BTreeMap<Runtime, String>,
     pub serves_shares: bool,
     #[serde(default, with = "crate::Since::<3>")]
     pub serves_iscsi: bool,
-    /// The code name of its operating system's release. None: Debian 12, on which release 0.3 runs.
+    /// The code name of the node's operating system release. `None` means Debian 12, on which release 0.3
+    /// runs.
     #[serde(default, with = "Since::<4>")]
     pub suite: Option<String>,
     #[serde(default, with = "Since::<4>")]
     pub builds_roots: bool,
-    /// Its instances that run programs or libraries which an update of its packages has replaced.
+    /// The node's instances that run programs or libraries which a package update has replaced.
     #[serde(default, with = "Since::<4>")]
     pub outdated: BTreeSet<Epoch>,
 }
 
 impl AppSupport {
-    /// Without what servers below that level cannot read.
+    /// Clears the fields that servers at format level `level` cannot read.
     #[must_use]
     pub fn readable_at(self, level: Level) -> Self {
         let Self { runtimes, serves_shares, serves_iscsi, .. } = self.clone();
@@ -267,8 +273,8 @@ impl AppSupport {
         self.suite.as_deref().unwrap_or(Suite::Bookworm.codename()) == suite.codename()
     }
 
-    /// Whether the node's own packages are a recipe's version of a language. Node is often installed from its own project's
-    /// packages, so its suite does not count.
+    /// Whether the node's installed packages provide the recipe's language version. The OS release is ignored
+    /// for Node.js, which is often installed from its upstream packages.
     pub fn has_language(&self, recipe: &Recipe) -> bool {
         let Software::Language(runtime) = recipe.software else { return false };
         let has_version = self.runtimes.get(&runtime).is_some_and(|it| recipe.has_version(it));

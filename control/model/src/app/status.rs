@@ -16,23 +16,24 @@ use crate::{Epoch, ImageId, Name, NodeId, ResourceId, Resources, Since, Timestam
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppStatus {
-    /// The index of the last change of its releases or placements. A plan is valid for one revision.
+    /// The Raft index of the last change to the application's releases or placements. A scheduler plan made
+    /// for an older revision is stale.
     pub revision: u64,
-    /// By their numbers, from 1.
+    /// Releases, keyed by number, starting at 1.
     pub releases: BTreeMap<u64, Release>,
     /// The release that gets requests.
     pub live: Option<u64>,
     /// The release that is being rolled out.
     pub next: Option<u64>,
-    /// How many web instances it is to have, within its [`Scale`](super::Scale).
+    /// Desired number of web instances, within the application's [`Scale`](super::Scale).
     pub wanted: u8,
     pub scaled_at: Timestamp,
     pub instances: BTreeMap<Epoch, Instance>,
-    /// By their numbers, from 1.
+    /// Tasks, keyed by number, starting at 1.
     pub tasks: BTreeMap<u64, Task>,
     /// For each cron job: runs that were due up to this time have been handled.
     pub cron_handled: BTreeMap<Name, Timestamp>,
-    /// Instances of the live release that did not start, since one last did.
+    /// Failed starts of the live release's instances since the last successful one.
     pub failures: Option<Failures>,
 }
 
@@ -48,7 +49,8 @@ impl AppStatus {
         self.releases.get(&self.next.or(self.live)?)
     }
 
-    /// Whether a persistent release has files to stage, or a root to fetch and unpack, while the live one still serves.
+    /// Whether a persistent release needs preparation while the live release still serves: files to stage, or
+    /// a root file system to fetch and unpack.
     pub fn needs_staging(&self, release: u64) -> bool {
         let live = self.live.and_then(|live| self.releases.get(&live));
         self.releases.get(&release).zip(live).is_some_and(|(new, live)| {
@@ -62,7 +64,7 @@ impl AppStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failures {
     pub count: u32,
-    /// Of the last one.
+    /// Node of the most recent failure.
     pub node: NodeId,
     pub why: String,
 }
@@ -71,15 +73,16 @@ pub struct Failures {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     pub template: Template,
-    /// What instances run: the package, or the result of its build. None: it is not built yet.
+    /// The code that instances run: the package, or the result of its build. `None` until it is built.
     pub code: Option<ImageId>,
-    /// The revision of its [root](super::Program::root_spec). None: the city had none when the release first started.
+    /// The archive of the release's [root](super::Program::root_spec) file system. `None` if the city had no
+    /// such root when the release first started.
     pub root: Option<ImageId>,
     pub phase: ReleasePhase,
     pub created_at: Timestamp,
-    /// While it is rolled out and has no instance: since when it waits for a node.
+    /// While the release is being rolled out and has no instance: when it began to wait for a node.
     pub waiting_since: Timestamp,
-    /// Its [`Job::Stage`] has succeeded.
+    /// The release's [`Job::Stage`] has succeeded.
     #[serde(default, with = "Since::<4>")]
     pub is_staged: bool,
 }
@@ -87,11 +90,11 @@ pub struct Release {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReleasePhase {
     Building,
-    /// Its release command runs.
+    /// The release command is running.
     Preparing,
     Starting,
     Live,
-    /// It was live.
+    /// The release was live earlier.
     Retired,
     Failed(String),
     Cancelled,
@@ -120,17 +123,18 @@ pub struct Instance {
     pub node: NodeId,
     pub release: u64,
     pub job: Job,
-    /// What it takes of its node.
+    /// Resources that the instance uses on its node.
     pub takes: Resources,
-    /// The archives that its node needs for it: its code, and then its root unless the node's packages serve.
+    /// The archives that the node needs for the instance: first its code, then its root file system unless it
+    /// uses the node's packages.
     pub archives: Vec<ImageId>,
-    /// None: its network had no room.
+    /// The instance's port; `None` if its network was full.
     pub port: Option<ResourceId>,
     pub run: InstanceRun,
     /// When `run` last changed.
     pub since: Timestamp,
     pub placed_at: Timestamp,
-    /// Since when it gets no new requests.
+    /// When the instance stopped receiving new requests.
     pub draining_since: Option<Timestamp>,
 }
 
@@ -139,17 +143,18 @@ impl Instance {
         matches!(self.job, Job::Web(_))
     }
 
-    /// None: it runs on its node's packages.
+    /// The archive of the instance's root file system; `None` if it runs on its node's packages.
     pub fn root(&self) -> Option<ImageId> {
         self.archives.get(1).copied()
     }
 
-    /// Whether it can serve requests.
+    /// Whether the instance can serve requests.
     pub fn is_healthy(&self) -> bool {
         matches!(self.run, InstanceRun::Healthy(_) | InstanceRun::Degraded(_))
     }
 
-    /// Whether a report would change it. A failure is final, and a build reports its result instead of its success.
+    /// Whether a report would change the instance. A failure is final, and a build reports its result instead
+    /// of its success.
     pub fn is_news(&self, run: &InstanceRun) -> bool {
         let is_final = matches!(self.run, InstanceRun::Failed { .. });
         let fits = match run {
@@ -164,10 +169,10 @@ impl Instance {
     }
 }
 
-/// What an instance is for.
+/// The purpose of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
-    /// With its index among the instances of its release.
+    /// A web instance, with its index among the instances of its release.
     Web(u8),
     Build,
     /// Runs the release command.
@@ -179,12 +184,12 @@ pub enum Job {
 }
 
 impl Job {
-    /// Whether it merges its release into persistent files before it starts.
+    /// Whether the job merges its release into the persistent files before it starts.
     pub const fn merges(self) -> bool {
         matches!(self, Self::Web(_) | Self::Release)
     }
 
-    /// What logs and events call it.
+    /// The job's name in logs and events.
     pub fn label(self) -> String {
         match self {
             Self::Web(index) => format!("web.{index}"),
@@ -199,13 +204,14 @@ impl Job {
 /// A command that runs once at most, with the live release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// Chosen by the client, so that a repeated request starts no second task. None: a cron job started it.
+    /// Chosen by the client, so that a repeated request starts no second task. `None` if a cron job started
+    /// the task.
     pub id: Option<ResourceId>,
     pub cron: Option<Name>,
     pub command: String,
     pub is_terminal: bool,
     pub phase: TaskPhase,
-    /// Of its instance, once it has had one.
+    /// Epoch of the task's instance, once it has had one.
     pub epoch: Option<Epoch>,
     pub created_at: Timestamp,
     #[serde(default, with = "Since::<4>")]

@@ -9,12 +9,12 @@ use crate::{CityId, Digest, Name, ProjectId, Subject, Timestamp, vm_snapshot::Sn
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RepositoryKey {
     pub target: Name,
-    /// None: the city's repository.
+    /// `None` for the city's own repository.
     pub project: Option<ProjectId>,
 }
 
 impl RepositoryKey {
-    /// The project or the city.
+    /// The repository's owner: the project or the city.
     pub fn owner(&self) -> Subject {
         self.project.map_or(Subject::City, Subject::Project)
     }
@@ -22,29 +22,31 @@ impl RepositoryKey {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogEntry {
-    /// restic's id.
+    /// restic's id of the snapshot.
     pub snapshot: Digest,
     pub backup: BackupDescription,
-    /// What the snapshot added to its repository; 0 if that is unknown.
+    /// Bytes that the snapshot added to its repository; 0 if unknown.
     pub added_bytes: u64,
 }
 
-/// A snapshot stores its own description, so that the catalog can be rebuilt.
+/// The description that each restic snapshot stores about itself, so that the catalog can be rebuilt from the
+/// repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupDescription {
     /// The city that made the backup.
     pub city: CityId,
     pub project: Option<(ProjectId, Name)>,
     pub item: SavedObject,
-    /// The disks of a VM, and the applications whose instant this backup defines. An application is a part of its first share, or
-    /// of its project if it has none.
+    /// The objects that are backed up as part of this item: a VM's disks, and the applications whose point in
+    /// time this backup defines. An application is part of its first share, or of its project if it has no
+    /// share.
     pub parts: Vec<SavedObject>,
-    /// The instant of the data. For a database: the end of the PITR range.
+    /// The point in time of the data. For a database: the end of the PITR range.
     pub at: Timestamp,
     pub chain: Option<SavedChain>,
-    /// With holes.
+    /// Size including holes.
     pub size_bytes: u64,
-    /// Without holes.
+    /// Size excluding holes.
     pub data_bytes: u64,
     pub consistency: Option<SnapshotConsistency>,
     /// The images and archives in the backup of a project or of the city.
@@ -54,11 +56,12 @@ pub struct BackupDescription {
 /// One full backup of a database, and the logs since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedChain {
-    /// A later snapshot with the same start contains all of an earlier one.
+    /// When the chain's full backup started. A later snapshot with the same start contains everything that an
+    /// earlier snapshot does.
     pub started_at: Timestamp,
     /// The start of the PITR range.
     pub from: Timestamp,
-    /// The end of the log, in the engine's numbering.
+    /// The end position of the WAL or binlog, in the engine's numbering.
     pub position: u64,
 }
 
@@ -66,7 +69,7 @@ pub struct SavedChain {
 pub struct SavedObject {
     pub subject: Subject,
     pub kind: SavedKind,
-    /// At the time of the backup.
+    /// The object's name at the time of the backup.
     pub name: Name,
     /// An application's databases and further shares.
     pub uses: Vec<Subject>,
@@ -96,7 +99,7 @@ impl SavedKind {
         }
     }
 
-    /// Any kind but the city.
+    /// Parses any kind except the city.
     pub fn from_word(word: &str) -> Option<Self> {
         let mut all =
             [Self::App, Self::Share, Self::Database, Self::Vm, Self::Volume, Self::Project].into_iter();

@@ -20,9 +20,10 @@ pub enum TargetChange {
     Add(TargetSetup),
     Change(TargetSetup),
     Run,
-    /// The backups stay at the location, and stay listed as outside copies.
+    /// Removes the target. Its backups stay at the location, and stay listed as outside copies.
     Remove,
-    /// Expires all backups of objects that are gone or left out. The project stands for all of its objects.
+    /// Expires all backups of objects that no longer exist or that the target excludes. Naming a project
+    /// covers all of its objects.
     Forget {
         project: ProjectId,
         objects: Vec<Subject>,
@@ -33,7 +34,7 @@ pub enum TargetChange {
     EndRecovery,
     /// A new server has added its disks, and counts for the start of the recovery.
     ServerReady(NodeId),
-    /// Revives the deleted files that the location retains, and requests a run.
+    /// Undeletes the files that the location still retains after their deletion, and requests a backup run.
     Undelete,
 }
 
@@ -41,7 +42,8 @@ pub enum TargetChange {
 pub struct TargetSetup {
     pub access: TargetAccess,
     pub settings: TargetSettings,
-    /// The node that has just used `access`. None: the stored access stays.
+    /// The node that has just tested `access` against the target. If `None`, the stored access stays
+    /// unchanged.
     pub tested_by: Option<NodeId>,
 }
 
@@ -49,26 +51,27 @@ pub struct TargetSetup {
 pub struct ReportTarget {
     pub node: NodeId,
     pub target: Name,
-    /// A report about an earlier target of the same name is refused.
+    /// The target's identity, so that a report about an earlier target of the same name is refused.
     pub identity: String,
     pub report: TargetReport,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetReport {
-    /// None: the node can use the target.
+    /// `None` means that the node can use the target.
     Reach(Option<TargetFault>),
     Protection(TargetProtection),
     Locks(TargetLocks),
-    /// About a project's repository, or the city's.
+    /// A report about a project's repository, or the city's.
     Repository(Option<ProjectId>, RepositoryReport),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepositoryReport {
-    /// Makes the node the worker, and lists the repository as an outside copy. Nothing is sent unless this succeeds.
+    /// Makes the node the repository's worker, and lists the repository as an outside copy. The node sends no
+    /// data unless this succeeds.
     Claim,
-    /// Without a ticket: a log shipment.
+    /// A backup was saved. Without a ticket, the report is about shipped database logs.
     Saved {
         ticket: Option<BackupTicket>,
         entry: CatalogEntry,
@@ -80,7 +83,8 @@ pub enum RepositoryReport {
     },
     /// Complete snapshots that the catalog lacks. Those of unrelated cities are ignored.
     Adopted(Vec<CatalogEntry>),
-    /// Withdraws snapshots from restores. The worker forgets them only afterwards.
+    /// Marks snapshots as unavailable for restores. Only then does the worker remove them with
+    /// `restic forget`.
     Expired(Vec<Digest>),
     /// The repository no longer has these snapshots.
     Gone(Vec<Digest>),
@@ -88,7 +92,7 @@ pub enum RepositoryReport {
         task: RepositoryTask,
         failure: Option<String>,
     },
-    /// None: the repository is intact again.
+    /// `None` means that the repository is intact again.
     Damage(Option<String>),
     Removed {
         locked_until: Option<Timestamp>,
@@ -99,17 +103,17 @@ pub enum RepositoryReport {
         duration_ms: u64,
         failure: Option<String>,
     },
-    /// A backup that the catalog lacks is too damaged to be adopted.
+    /// A snapshot that is missing from the catalog is too damaged to be added to it.
     Skipped {
         item: Subject,
         at: Timestamp,
     },
-    /// The target has this project, and the restored state lacks it.
+    /// The target has backups of a project that the restored state does not know.
     Discovered {
         sealed_password: String,
     },
     /// All snapshots of a damaged repository that still lack data after its repair.
     Broken(Vec<Digest>),
-    /// The deleted files are back, and have yet to be listed.
+    /// The deleted files were undeleted, and their snapshots have yet to be listed.
     Revived,
 }

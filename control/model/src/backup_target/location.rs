@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Name;
 
-/// Contains no secret.
+/// The location of a backup target. Contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetLocation {
     /// An absolute path on one server, or on several that mount the same share.
@@ -15,7 +15,7 @@ pub enum TargetLocation {
         user: String,
         host: String,
         port: u16,
-        /// Absolute, or relative to the user's home.
+        /// The path on the host: absolute, or relative to the user's home.
         path: String,
         /// The pinned keys of the host, each as `TYPE BASE64`. Empty before the first connection.
         host_keys: Vec<String>,
@@ -25,7 +25,7 @@ pub enum TargetLocation {
         endpoint: String,
         region: String,
         bucket: String,
-        /// Without a slash at either end; may be empty.
+        /// Key prefix, without a leading or trailing slash; may be empty.
         prefix: String,
         /// A private CA of the endpoint, in PEM.
         authority: Option<String>,
@@ -34,7 +34,7 @@ pub enum TargetLocation {
     Partner { city: Name },
 }
 
-/// The state stores them as JSON, [sealed](crate::secret) with the city's key.
+/// A target's credentials. The state stores them as JSON, [sealed](crate::secret) with the city's key.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TargetCredentials {

@@ -18,12 +18,12 @@ use super::{DAY_MS, EPOCH_AFTER_MONDAY_MS, HOUR_MS, WEEK_MS};
 use crate::Timestamp;
 
 const MONTH_MS: u64 = 31 * DAY_MS;
-/// Ten years of months.
+/// Longest retention: ten years of monthly backups.
 pub const RETENTION_DAYS_MAX: u64 = 120 * 31;
-/// Of the last two days, this many backups stay beside the first of each hour.
+/// Number of backups from the last two days that are retained in addition to the first of each hour.
 const RECENT_KEPT: usize = 24;
 
-/// How many periods stay before the current one.
+/// How many days, weeks and months of backups are retained before the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRetention {
     pub days: u16,
@@ -69,20 +69,21 @@ fn month(at: Timestamp) -> u64 {
 }
 
 impl BackupRetention {
-    /// How far the longest of the three reaches back.
+    /// How far back the longest of the three retention periods reaches.
     pub fn span_ms(self) -> u64 {
         let Self { days, weeks, months } = self;
         (u64::from(days) * DAY_MS).max(u64::from(weeks) * WEEK_MS).max(u64::from(months) * MONTH_MS)
     }
 
-    /// Whether it keeps all that `other` keeps.
+    /// Whether this policy retains every backup that `other` retains.
     pub fn includes(self, other: Self) -> bool {
         self.days >= other.days && self.weeks >= other.weeks && self.months >= other.months
     }
 
-    /// The positions of the backups that stay. `backups` is sorted by the end of the range.
+    /// Returns the indexes of the backups to retain. `backups` is sorted by the end of the restore range.
     ///
-    /// A day keeps its first and its last backup, and every PITR range. A week and a month keep their first backup.
+    /// A day keeps its first and its last backup, and every PITR range. A week and a month keep their first
+    /// backup.
     pub fn retained(self, backups: &[RestoreRange], every_ms: u64, now: Timestamp) -> BTreeSet<usize> {
         let series = Series { backups, every_ms, now };
         let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|it| backups[*it].1 > now).collect();
@@ -127,7 +128,7 @@ impl FromStr for BackupRetention {
     }
 }
 
-/// Approvals store this form.
+/// Approvals store this text and are matched by it, so it must stay stable.
 impl fmt::Display for BackupRetention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts =

@@ -13,19 +13,21 @@ pub struct RepositoryStatus {
     pub worker: Option<NodeId>,
     pub done_at: BTreeMap<RepositoryTask, Timestamp>,
     pub failures: BTreeMap<RepositoryTask, AttemptFailure>,
-    /// When a check first found damage, and its output. Only broken snapshots expire meanwhile, and nothing is pruned.
+    /// When a check first found damage, and the check's output. While this is set, only broken snapshots
+    /// expire and nothing is pruned.
     pub damage: Option<(Timestamp, String)>,
     /// The snapshots that lack data, and since when. No restore uses them.
     pub broken: BTreeMap<Digest, Timestamp>,
-    /// When snapshots last disappeared that had not expired, and their number.
+    /// When unexpired snapshots last disappeared, and how many.
     pub vanished: Option<(Timestamp, u64)>,
-    /// The repository was removed, and locks keep its files until then.
+    /// Set if the repository was removed but object locks retain its files: the time at which the locks end.
     pub locked_until: Option<Timestamp>,
-    /// For a project whose key the restored state lacks. It is sealed with the city's key.
+    /// The repository's password, for a project whose key the restored state lacks. It is sealed with the
+    /// city's key.
     pub sealed_password: Option<String>,
-    /// The project at its last deletion. Its roles and rules may be newer than any backup.
+    /// The project as it was when last deleted. Its roles and rules may be newer than those in any backup.
     pub deleted_project: Option<Box<SavedProject>>,
-    /// The next listing first revives the deleted files.
+    /// The worker must undelete the repository's deleted files before it next lists the snapshots.
     pub awaits_revival: bool,
 }
 
@@ -33,7 +35,7 @@ pub struct RepositoryStatus {
 pub enum RepositoryTask {
     /// Compares the catalog with the snapshots.
     Index,
-    /// Covers the whole target, and is due only in the city's repository.
+    /// Extends the object locks of the whole target. It is scheduled only for the city's repository.
     ExtendLocks,
     Check,
     Prune,
@@ -53,23 +55,24 @@ impl RepositoryTask {
     }
 }
 
-/// The status of an item or a part in one repository.
+/// The backup status of one object in one repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedStatus {
-    /// The turn of the last attempt, successful or not.
+    /// The scheduled time of the last backup attempt, successful or not.
     pub turn: Timestamp,
     /// The end of the last backup. Log shipments do not count.
     pub saved_at: Option<Timestamp>,
-    /// The last backup follows all backups that were reported up to this index.
+    /// The last backup is newer than all backups that were reported up to this Raft index.
     pub saved_index: u64,
     /// When all data was last read, changed or not.
     pub reread_at: Timestamp,
     pub failure: Option<AttemptFailure>,
-    /// An object that is gone without this time counts as lost.
+    /// When the object was deleted. An object that is gone without this time counts as lost.
     pub deleted_at: Option<Timestamp>,
-    /// An administrator has given up its backups.
+    /// An administrator has given up the object's backups.
     pub is_forgotten: bool,
-    /// The instant of the newest backup that has disappeared from the repository, or was too damaged to be adopted.
+    /// The point in time of the newest backup that has disappeared from the repository, or was too damaged to
+    /// be added to the catalog.
     pub vanished_at: Option<Timestamp>,
     pub proof: Option<RestoreProof>,
     pub proof_failure: Option<AttemptFailure>,
@@ -79,12 +82,12 @@ pub struct SavedStatus {
 pub struct AttemptFailure {
     pub at: Timestamp,
     pub why: String,
-    /// Failures in a row.
+    /// Number of consecutive failures.
     pub count: u32,
 }
 
 impl AttemptFailure {
-    /// The pause doubles from two minutes to an hour.
+    /// Whether a retry is due. The pause doubles from two minutes to an hour.
     pub fn may_retry(&self, now: Timestamp) -> bool {
         now.since_ms(self.at) >= (MINUTE_MS << self.count.min(6)).min(HOUR_MS)
     }
@@ -103,6 +106,6 @@ pub struct BackupTicket {
     pub turn: Timestamp,
     /// The index of the state that issued the ticket.
     pub index: u64,
-    /// Unchanged data has to be read too.
+    /// The backup must also read the data that has not changed.
     pub rereads: bool,
 }

@@ -5,14 +5,14 @@ use std::net::{IpAddr, Ipv6Addr};
 use super::TargetLocation;
 use crate::{Name, control_character};
 
-/// An approval quotes the URL.
+/// Maximum URL length, limited because an approval quotes the URL.
 const URL_BYTES_MAX: usize = 512;
 const SSH_PORT: u16 = 22;
 const FORMS: &str = "write /FOLDER, sftp://USER@HOST/PATH, s3://HOST/BUCKET/PREFIX or partner:CITY";
 const HAS_SECRET: &str = "must not contain a password or key; use --password-file or --credentials-file";
 
 impl TargetLocation {
-    /// The location has no host keys and no CA yet.
+    /// Parses a URL. The location has no host keys and no CA yet.
     pub fn from_url(url: &str) -> Result<Self, &'static str> {
         const MOUNT: &str =
             "mount this share on the servers and name the folder, or use sftp://USER@HOST/PATH";
@@ -71,7 +71,7 @@ impl TargetLocation {
         }
     }
 
-    /// Whether it is a folder, or has a private address or host name.
+    /// Whether the target is a folder, or has a private address or host name.
     pub fn is_on_site(&self) -> bool {
         let Some(host) = self.host() else { return matches!(self, Self::Folder { .. }) };
         match host.parse::<IpAddr>() {
@@ -85,13 +85,13 @@ impl TargetLocation {
     }
 }
 
-/// Without empty components, and without a slash at either end.
+/// Removes empty components and leading and trailing slashes.
 fn normalised(path: &str) -> Result<String, &'static str> {
     let parts: Vec<&str> = path.split('/').filter(|it| !matches!(*it, "" | ".")).collect();
     if parts.contains(&"..") { Err("must not contain ..") } else { Ok(parts.join("/")) }
 }
 
-/// No program takes such a word for an option.
+/// Whether `text` is a plain word, which no program can mistake for an option.
 fn is_word(text: &str, punctuation: &str) -> bool {
     !text.is_empty()
         && !text.starts_with('-')

@@ -8,15 +8,15 @@ use crate::{
     released::command::Amended, saved::Restoration,
 };
 
-/// Labels something, changes it on a condition, or makes it with labels. All of it or nothing.
+/// Wraps a command to set labels atomically with it, or to make it conditional on the object's ETag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amend {
-    /// On what the command works.
+    /// The object that the command acts on.
     pub subject: Subject,
-    /// What it was like when whoever asks read it. Refused when it is not so any more.
+    /// The subject's ETag when the requester read it. The command is refused if the ETag has changed.
     pub tag: Option<u64>,
     pub labels: LabelChanges,
-    /// None: only its labels or annotations change. Never another `Amend`.
+    /// `None` if only the subject's labels or annotations change. Never another `Amend`.
     #[serde(serialize_with = "Amended::write", deserialize_with = "Amended::read")]
     pub command: Option<Command>,
     /// Even an empty change records the creator of a new object, and the time of its changes.

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ApiTokenId, Digest, Name, Timestamp, UserId, tenancy::TokenLimits};
 
-/// Refused when the user has another token of that name, and when it is asked for with an API token: who has a token could
-/// otherwise make others that outlive it.
+/// Refused if the user has another token of that name, or if it is requested with an API token: a token's
+/// holder could otherwise create others that outlive it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateApiToken {
     pub id: ApiTokenId,
@@ -14,7 +14,7 @@ pub struct CreateApiToken {
     /// SHA-256 of the secret.
     pub secret_digest: Digest,
     pub limits: TokenLimits,
-    /// None: it is good until it is revoked.
+    /// `None` if the token is valid until it is revoked.
     pub expires_at: Option<Timestamp>,
 }
 
@@ -23,7 +23,7 @@ pub struct RevokeApiToken {
     pub id: ApiTokenId,
 }
 
-/// Proposed by the node that is asked with it, when the last use on record is an hour old.
+/// Proposed by the node that receives a request with the token, if the last recorded use is an hour old.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordApiTokenUse {
     pub id: ApiTokenId,

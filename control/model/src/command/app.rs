@@ -13,7 +13,7 @@ use crate::{
 pub struct CreateArchive {
     pub id: ImageId,
     pub project: ProjectId,
-    /// What `scpctl where` calls it. It need not be unique.
+    /// The archive's name in `scpctl where`. It need not be unique.
     pub name: Name,
     pub visibility: Visibility,
     pub content: ImageContent,
@@ -45,7 +45,7 @@ pub enum AppStep {
     Drain(Epoch),
     /// Evicts a web instance that has drained or failed, or a build that is not needed any more.
     Remove(Epoch),
-    /// Gives up an instance whose node is lost, or that has taken too long.
+    /// Abandons an instance whose node is lost, or that has taken too long.
     Abandon {
         epoch: Epoch,
         why: String,
@@ -62,7 +62,8 @@ pub enum AppStep {
     FailRollout {
         why: String,
     },
-    /// Creates a release that differs from the live one only in the revision of its root. Refused during a rollout.
+    /// Creates a release that differs from the live release only in a newer root file system. Refused during
+    /// a rollout.
     Update,
 }
 
@@ -73,7 +74,7 @@ pub struct RunTask {
     pub id: ResourceId,
     pub command: String,
     pub is_terminal: bool,
-    /// None: the [default](crate::app::Program::default_service).
+    /// Service to run the task in; `None` for the [default](crate::app::Program::default_service).
     #[serde(default, with = "Since::<4>")]
     pub service: Option<Name>,
 }
@@ -92,7 +93,7 @@ pub struct ServeShare {
     pub basis: u64,
 }
 
-/// This node answers at the router's floating IP from now on.
+/// Moves the router's floating IP to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveRouterAddress {
     pub node: NodeId,

@@ -6,25 +6,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, ProjectId, ResourceId, UserId, approval::ApprovalNeed};
 
-/// Names the approvers of a project or of the city, at least two; none switches the rule off. Open requests under the rule end.
+/// Sets the approvers of a project or of the city: at least two, or none to switch the two-person rule off.
+/// Open requests under the rule are closed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTwoPersonRule {
     pub project: Option<ProjectId>,
     pub approvers: BTreeSet<UserId>,
 }
 
-/// Opens a request, unless the actor has an equal one. Its number is the command's index.
+/// Opens an approval request, unless the actor already has an equal request. The command's index becomes the
+/// request's number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestApproval {
     pub need: ApprovalNeed,
     pub reason: String,
 }
 
-/// An approver agrees, with a login. Or an approver or the requester closes a request, an approval or an emergency access.
+/// Approves a request, which requires an approver's login. Also lets an approver or the requester close a
+/// request, an approval or an emergency access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecideApproval {
     pub number: u64,
-    /// That of the request, for the audit log.
+    /// The request's project, for the audit log.
     pub project: Option<ProjectId>,
     pub agrees: bool,
 }
@@ -43,7 +46,8 @@ pub struct EraseProject {
     pub id: ProjectId,
 }
 
-/// A node has removed all backups of a project that is being erased from a schedule's folder. It must hold the schedule's claim.
+/// Confirms that a node has removed an erased project's backups from a schedule's folder. The node must hold
+/// the schedule's claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmFolderErasure {
     pub schedule: ResourceId,

@@ -4,22 +4,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Digest, Name, ResourceId, Subject, Timestamp};
 
-/// Somebody is about to see what others keep to themselves. It changes the audit log, and lists an export or a transfer
-/// as an [outside copy](crate::outside).
+/// Records in the audit log that confidential data is about to be accessed. An export or a transfer is also
+/// listed as an [outside copy](crate::outside).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordAccess {
     pub access: Access,
     pub subject: Subject,
-    /// Who asks from another city, or which city is asked.
+    /// For access between cities: the remote requester, or the city that is queried.
     pub abroad: Option<Abroad>,
 }
 
-/// What is looked at.
+/// The kind of data that was accessed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {
     Console,
     ConsoleLog,
-    /// A connection to a port of a VM, past its security groups.
+    /// A connection to a port of a VM that bypasses its security groups.
     Connection {
         port: u16,
     },
@@ -28,44 +28,45 @@ pub enum Access {
     DatabaseLog,
     /// A connection as the database's administrator.
     DatabaseConnection,
-    /// Another city asks this one.
+    /// A query from another city to this one.
     Question,
-    /// This city asks another one.
+    /// A query from this city to another.
     QuestionAbroad,
     /// The variables of an application.
     Environment,
-    /// Of an application or a load balancer.
+    /// The log of an application or a load balancer.
     AppLog,
     /// The blocks of a volume that no replica has intact are replaced with zeros.
     ZeroDamagedBlocks,
-    /// The bytes of an object are downloaded. From the third level on.
+    /// An object's data is downloaded. Requires the third format level.
     Export,
     /// The graphical console of a VM.
     Screen,
-    /// A connection that loads a dump into a database. From the fourth level on.
+    /// A connection that loads a dump into a database. Requires the fourth format level.
     DatabaseImport,
 }
 
-/// The other side of a treaty.
+/// The other city in an access under a treaty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abroad {
     pub city: Name,
-    /// The user there; none: this city asks.
+    /// The user in the other city; `None` if this city sends the query.
     pub user: Option<String>,
-    /// What is asked, as the path of the question.
+    /// Path of the query.
     pub question: String,
 }
 
-/// A login, or the failure of a request that the state did not reject. It changes nothing but the audit log.
+/// Records a login, or a request that failed before the state could reject it. Changes only the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordAttempt {
     pub attempt: Attempt,
     pub subject: Subject,
-    /// Who it was, if not a user of this city.
+    /// Identity of the caller, if not a user of this city.
     pub who: Option<String>,
-    /// None: it succeeded.
+    /// Reason for the failure; `None` if the attempt succeeded.
     pub failure: Option<String>,
-    /// Zero: the entry stands for one attempt. Otherwise it summarises so many that exceeded the rate limit.
+    /// If zero, the entry stands for one attempt. Otherwise it summarises this many attempts that exceeded
+    /// the rate limit.
     pub omitted: u64,
 }
 
@@ -88,12 +89,12 @@ pub struct AuditPoint {
     pub hash: Digest,
 }
 
-/// What a partner city has signed about both audit logs.
+/// A partner city's signed statement about both audit logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditWitness {
-    /// Of the partner's log. This city countersigns it from now on.
+    /// Position in the partner's log. This city countersigns it from now on.
     pub theirs: AuditPoint,
-    /// Of this city's log, as the partner has countersigned it.
+    /// Position in this city's log that the partner has countersigned.
     pub ours: Option<AuditPoint>,
     pub signed_at: Timestamp,
     /// The signed text.
@@ -101,14 +102,16 @@ pub struct AuditWitness {
     pub conflict: Option<AuditConflict>,
 }
 
-/// A countersigned hash that its log no longer has: that log was rewritten or rolled back.
+/// A countersigned hash that is no longer in its audit log, which shows that the log was rewritten or rolled
+/// back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditConflict {
     Ours(AuditPoint),
     Theirs(AuditPoint),
 }
 
-/// Stores an exchange of hashes with a partner city. After a conflict the stored exchange is evidence, and is not replaced.
+/// Stores an exchange of audit log hashes with a partner city. After a conflict the stored exchange is
+/// evidence, so it is not replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountersignAudit {
     pub treaty: ResourceId,

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::{AdmitNode, CreateFlavor, CreateUser};
 use crate::{CityId, Country, DepartmentId, Name, ProjectId, Timestamp, units::Overcommit};
 
-/// The first command of every log: the city, its first node, its administrator, a department and a
-/// project to begin in, and some flavors.
+/// The first command of every log. It creates the city, its first node, its administrator, an initial
+/// department and project, and some flavors.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitCity {
     pub city: CityId,
@@ -14,16 +14,17 @@ pub struct InitCity {
     pub country: Country,
     pub ca_certificate: String,
     pub ca_key_sealed: Vec<u8>,
-    /// Its token is ignored: there is none yet.
+    /// The first node. Its join token is ignored, because none exists yet.
     pub node: AdmitNode,
     pub admin: CreateUser,
-    /// Both are named `default`.
+    /// The first department and the first project are both named `default`.
     pub department: DepartmentId,
     pub project: ProjectId,
     pub flavors: Vec<CreateFlavor>,
 }
 
-/// Sets the city's time back: a majority of its clocks says that it is ahead. The only way in which it ever goes back.
+/// Sets the city's time back because a majority of its clocks show that it is ahead. This is the only way in
+/// which the time ever goes back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CorrectTime {
     pub to: Timestamp,

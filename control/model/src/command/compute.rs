@@ -17,8 +17,8 @@ pub struct CreateFlavor {
     pub id: FlavorId,
     pub name: Name,
     pub resources: Resources,
-    /// Its VMs can run virtual machines themselves. The command's tag stores this, so a flavor inside `InitCity` cannot
-    /// have it.
+    /// VMs of this flavor can run virtual machines themselves. The value is encoded in the command's variant
+    /// tag, so a flavor inside `InitCity` cannot have it.
     #[serde(skip)]
     pub nesting: bool,
 }
@@ -33,10 +33,11 @@ pub struct DeleteFlavor {
 pub struct CreateVm {
     pub id: VmId,
     pub spec: VmSpec,
-    /// None: an ephemeral disk, and a port in the project's network if one can be made. The command's tag stores this.
+    /// If `None`, the VM gets an ephemeral disk, and a port in the project's network if one can be created.
+    /// The command's variant tag encodes whether this is set.
     #[serde(skip)]
     pub attachments: Option<VmAttachments>,
-    /// Existing volumes to attach beside its disk. Only with `attachments`.
+    /// Existing volumes to attach in addition to the VM's disk. Valid only with `attachments`.
     #[serde(default, with = "Since::<3>")]
     pub volumes: Vec<AttachedVolume>,
 }
@@ -48,8 +49,8 @@ pub struct VmAttachments {
     pub disk: VmDisk,
 }
 
-/// The scheduler's decision. Refused as stale when the VM changed since `basis`, is placed already, or
-/// no longer fits the node.
+/// Places a VM on the node that the scheduler chose. Refused as stale if the VM has changed since `basis`, is
+/// already placed, or no longer fits the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindVm {
     pub vm: VmId,
@@ -77,19 +78,19 @@ pub struct RebootVm {
     pub vm: VmId,
 }
 
-/// Changes what is given and leaves the rest: all of it or nothing.
+/// Changes the given fields atomically, and leaves the others unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeVm {
     pub vm: VmId,
-    /// Unique within its project. The guest's own host name stays.
+    /// The new name, unique within the project. The guest's own host name does not change.
     pub name: Option<Name>,
-    /// A guest that runs has it from its next start on. Refused where no node has room for it.
+    /// The new size, which a running guest gets at its next start. Refused if no node has capacity for it.
     pub size: Option<VmSize>,
     #[serde(default, with = "Since::<3>")]
     pub hardware: HardwareChange,
 }
 
-/// A flavor as it is at that moment; the disk may be larger, and never shrinks.
+/// A copy of a flavor's current values. The disk may be larger, and never shrinks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmSize {
     pub flavor: Name,
@@ -101,7 +102,7 @@ pub struct DeleteVm {
     pub vm: VmId,
 }
 
-/// Refused while the VM is locked, unless it locks or unlocks the VM.
+/// Applies a control action to a VM. Refused while the VM is locked, unless the action locks or unlocks it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlVm {
     pub vm: VmId,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ProjectId, network::egress::Allowance};
 
-/// Merged in `apply`, so that two concurrent changes both take effect.
+/// Adds and revokes a project's egress allowances. The change is merged in `apply`, so that two concurrent
+/// changes both take effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeEgress {
     pub project: ProjectId,

@@ -33,7 +33,7 @@ pub struct CreateProject {
     pub quota: Quota,
 }
 
-/// May be set below what is in use: nothing is taken away, nothing more is given.
+/// The quota may be set below current usage: nothing is removed, but nothing more is granted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetQuota {
     pub project: ProjectId,
@@ -56,7 +56,7 @@ pub struct CreateUser {
     pub person: Person,
 }
 
-/// Changes what is given and leaves the rest. The city keeps at least one enabled admin.
+/// Changes the given fields and leaves the others unchanged. The city keeps at least one enabled admin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateUser {
     pub id: UserId,

@@ -7,7 +7,7 @@ use crate::{
     image::{Checksums, Firmware, ImageContent, ImageSource, Membership, Origin, Pending, Visibility},
 };
 
-/// Proposed by the node that took the bytes in, checked them and has them on disk.
+/// Proposed by the node that received the image's data, verified it and has it on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateImage {
     pub id: ImageId,
@@ -16,15 +16,15 @@ pub struct CreateImage {
     pub visibility: Visibility,
     pub content: ImageContent,
     pub held_by: NodeId,
-    /// The command's tag stores this and the origin.
+    /// The command's variant tag encodes this field and whether there is an origin.
     #[serde(skip)]
     pub firmware: Firmware,
-    /// When it is a copy of another city's.
+    /// Set if the image is a copy of another city's image.
     #[serde(skip)]
     pub origin: Option<Origin>,
 }
 
-/// The scheduler wants (or no longer wants) a copy on a node.
+/// Assigns a replica of an image to a node, or withdraws the assignment. Proposed by the scheduler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignImage {
     pub image: ImageId,
@@ -32,7 +32,7 @@ pub struct AssignImage {
     pub wanted: bool,
 }
 
-/// Refused while a VM uses it.
+/// Refused while a VM uses the image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteImage {
     pub id: ImageId,
@@ -69,13 +69,13 @@ pub struct ChangeImage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageChange {
-    /// Refused if a replica is where the image may then not be.
+    /// Refused if the new visibility would forbid a node that has a replica of the image.
     Visibility(Visibility),
     Protected(bool),
     Deactivated(bool),
     MinDiskMib(u64),
     MinMemoryMib(u64),
-    /// None: the image is no longer shared with the project.
+    /// `None` stops sharing the image with the project.
     Member(ProjectId, Option<Membership>),
     Source(ImageSource),
     /// Refused as stale unless the image is in the state `from`.

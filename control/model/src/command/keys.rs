@@ -8,23 +8,24 @@ use crate::{
     secret::SecretHolder,
 };
 
-/// Enables encryption, or replaces the recovery code: the secret is then dealt for this key. Refused when the city has
-/// another key than `replaces`.
+/// Enables encryption, or replaces the recovery code: the city's secret is then dealt again for the new
+/// recovery key. Refused if the current recovery key is not `replaces`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetRecoveryKey {
     pub key: PublicKey,
     pub replaces: Option<PublicKey>,
 }
 
-/// Makes a new secret the city's. Every holder has stored its share before. Refused as stale when it does not follow the current
-/// dealing, or a holder has left.
+/// Installs a new city secret, after every holder has stored its share. Refused as stale if it does not
+/// directly follow the current dealing, or a holder has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DealSecret {
     pub dealer: NodeId,
     pub dealing: Dealing,
 }
 
-/// Gives a project its key. Refused as stale when the project has one, or the secret was dealt meanwhile.
+/// Gives a project its key. Refused as stale if the project already has a key, or the city's secret was dealt
+/// again meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddProjectKey {
     pub node: NodeId,
@@ -32,13 +33,14 @@ pub struct AddProjectKey {
     pub key: ProjectKey,
 }
 
-/// Replaces the first of a record's distinct clear secrets with their sealed forms. Refused as stale when they have changed.
+/// Replaces the first few of a record's distinct cleartext secrets with their sealed forms. Refused as stale
+/// if the secrets have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealSecrets {
     pub holder: SecretHolder,
     /// The version of the record that was read.
     pub basis: u64,
-    /// How many distinct clear secrets it had.
+    /// The number of distinct clear secrets that the record had.
     pub count: u64,
     pub sealed: Vec<String>,
 }
@@ -53,6 +55,6 @@ pub struct ReplaceAuthority {
     /// The new CA's key, certified by the CA that it replaces.
     pub cross_certificate: String,
     pub key_sealed: Vec<u8>,
-    /// Removed in the same step.
+    /// The stolen node, which is removed in the same step.
     pub stolen: Option<NodeId>,
 }

@@ -42,34 +42,34 @@ use crate::{
     released::{actor::StoredActor, command::commands},
 };
 
-/// One entry of the log.
+/// One entry of the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     pub request: RequestId,
     pub actor: Actor,
-    /// The proposer's clock.
+    /// Time by the proposer's clock.
     pub time: Timestamp,
     pub command: Command,
 }
 
-/// Who asked.
+/// The originator of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "StoredActor", into = "StoredActor")]
 pub enum Actor {
-    /// A user, and the client's address. Events and entries of the first level have no address.
+    /// A user, and the client's address. Events, and log entries of the first format level, have no address.
     User(UserId, Option<IpAddr>),
-    /// A node, of its own accord: reports, its profile.
+    /// A node acting on its own behalf, for example with reports or its profile.
     Node(NodeId),
     /// The leader's scheduler and failure detection.
     Leader(NodeId),
     /// Root on a node, over the local socket.
     Local(NodeId),
-    /// A program with an API token of a user, and the address that it asks from.
+    /// An API client with a user's API token, and the address that it connects from.
     Program { user: UserId, token: ApiTokenId, address: Option<IpAddr> },
 }
 
 impl Actor {
-    /// Who it is, whatever they ask with and from where.
+    /// The actor's identity alone, regardless of credential and source address.
     pub fn without_address(self) -> Self {
         match self {
             Self::User(user, _) | Self::Program { user, .. } => Self::User(user, None),
@@ -79,7 +79,8 @@ impl Actor {
 }
 
 commands! {
-    /// A new command gets the next tag. The missing tags are in [`crate::released`].
+    /// A change to the replicated state. A new variant takes the next tag; the gaps are tags of older formats
+    /// in [`crate::released`].
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum Command {
         InitCity(Box<InitCity>) = 0,
@@ -201,8 +202,8 @@ commands! {
 }
 
 impl Command {
-    /// The lowest level of the city at which every server can read this command. At a lower level it is refused before it
-    /// becomes an entry of the log.
+    /// The lowest format level at which every server can read this command. While the city is at a lower
+    /// level, the command is refused before it reaches the log.
     pub fn level(&self) -> Level {
         Level::of(self)
     }

@@ -19,7 +19,7 @@ pub struct RevokeJoinToken {
     pub id: JoinTokenId,
 }
 
-/// Consumes a join token. The same node may repeat it (a lost answer); another node may not.
+/// Consumes a join token. The same node may repeat the command after a lost response; another node may not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdmitNode {
     pub token: JoinTokenId,
@@ -39,7 +39,7 @@ pub struct RequestJoin {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApproveJoin {
     pub token: JoinTokenId,
-    /// The server that the administrator means.
+    /// The server being approved.
     pub node: NodeId,
 }
 
@@ -49,7 +49,7 @@ pub struct SetJoinApproval {
     pub is_required: bool,
 }
 
-/// A node's new profile: renamed, re-addressed, upgraded, grown.
+/// Replaces a node's profile after a change of its name, address, release or capacity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateNode {
     pub node: NodeId,
@@ -71,7 +71,8 @@ pub struct DrainNode {
     pub keeps_data: bool,
 }
 
-/// Keeps the VMs of a node in place, because the node has not been seen since the city regained its quorum.
+/// Delays the evacuation of a node's VMs, because the node has not been seen since the city regained its
+/// quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldEvacuation {
     pub node: NodeId,
@@ -90,8 +91,8 @@ pub struct MarkNodeUp {
     pub node: NodeId,
 }
 
-/// Ends a node's membership. `force` is for a node that is down and will not come back: what was
-/// placed on it is placed elsewhere.
+/// Ends a node's membership. `force` is for a node that is down and will not return: its workloads are placed
+/// elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveNode {
     pub node: NodeId,

@@ -7,37 +7,38 @@ use crate::{
     residency::{DataClass, DataRules, LegalBasis},
 };
 
-/// Refused while data of the project is where the new rules forbid it, unless that is moved first: then they come into
-/// force when nothing breaks them any more.
+/// Refused while any of the project's data is where the new rules forbid it, unless that data is moved first.
+/// The rules then take effect when nothing violates them any more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDataRules {
     pub project: ProjectId,
     pub rules: DataRules,
-    /// Move what is elsewhere. Until that is done both the old and the new rules hold.
+    /// Moves the misplaced data. Until that is done, both the old and the new rules apply.
     pub moves_data: bool,
 }
 
-/// How sensitive one VM, volume, database or image is; none: as its project says. Refused for a class that the project does
-/// not have, and while it is where the class forbids it.
+/// Sets the data class of one VM, volume, database or image; `None` uses the project's class. Refused for a
+/// class that the project does not have, and while the object is where the class forbids it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDataClass {
     pub subject: Subject,
     pub class: Option<DataClass>,
 }
 
-/// Which law holds in a country; none: as in the platform's own table. A fact, so it is never refused: data that must not be
-/// there any more is moved.
+/// Sets a country's legal basis; `None` uses the platform's built-in table. It records a legal fact, so it is
+/// never refused: data that may no longer be in that country is moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetLegalBasis {
     pub country: Country,
     pub basis: Option<LegalBasis>,
 }
 
-/// Ends [outside copies](crate::outside). Refused for an unknown number, and for a copy that somebody else has to confirm.
+/// Confirms that [outside copies](crate::outside) were erased. Refused for an unknown number, and for a copy
+/// that another party has to confirm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmErasure {
     pub copies: Vec<u64>,
-    /// The node that has erased its own files; none: an administrator vouches for the erasure.
+    /// The node that has erased its own files; `None` if an administrator vouches for the erasure.
     pub node: Option<NodeId>,
 }
 

@@ -8,7 +8,7 @@ use crate::{
     resource::{Kind, ResourceKey, Spec},
 };
 
-/// Names are unique among those of its kind and owner. What `spec` leaves open is decided here.
+/// Creates a resource. Names are unique per kind and owner. Values that `spec` leaves open are assigned here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateResource {
     pub id: ResourceId,
@@ -17,7 +17,8 @@ pub struct CreateResource {
     pub spec: Spec,
 }
 
-/// Refused as stale when it was changed since `basis`. What was decided once stays so.
+/// Refused as stale if the resource has changed since `basis`. Values that were assigned earlier are
+/// retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeResource {
     pub id: ResourceId,
@@ -26,13 +27,13 @@ pub struct ChangeResource {
     pub spec: Spec,
 }
 
-/// Refused while another resource uses it.
+/// Refused while another resource uses this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteResource {
     pub key: ResourceKey,
 }
 
-/// How many of a kind a project may have. Nothing is taken away by it.
+/// Sets how many resources of a kind a project may have. Existing resources are never removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetResourceQuota {
     pub project: ProjectId,
@@ -40,7 +41,8 @@ pub struct SetResourceQuota {
     pub limit: u64,
 }
 
-/// Puts a copy of a volume on a node, or gives the one there up. Refused as stale when it was changed since `basis`.
+/// Puts a replica of a volume on a node, or removes the one there. Refused as stale if the volume has changed
+/// since `basis`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignReplica {
     pub volume: ResourceId,
@@ -50,7 +52,8 @@ pub struct AssignReplica {
     pub basis: u64,
 }
 
-/// Puts a member of a database on a node, or has the one there leave. Refused as stale when it was changed since `basis`.
+/// Puts a member of a database on a node, or dismisses the one there. Refused as stale if the database has
+/// changed since `basis`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignMember {
     pub database: ResourceId,
@@ -60,16 +63,17 @@ pub struct AssignMember {
     pub basis: u64,
 }
 
-/// Has another member take writes. Refused as stale when it was changed since `basis`.
+/// Makes another member the primary. Refused as stale if the database has changed since `basis`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacePrimary {
     pub database: ResourceId,
-    /// The present one is there and stops in order first; else it is taken for lost.
+    /// If true, the current primary is available and first stops gracefully; otherwise it counts as lost.
     pub is_planned: bool,
     pub basis: u64,
 }
 
-/// Adds a PostgreSQL extension to the city's allow list, or removes it. Where it is installed it stays.
+/// Adds a PostgreSQL extension to the city's allow list, or removes it. Databases that have it installed keep
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllowDatabaseExtension {
     pub extension: Name,
@@ -85,7 +89,7 @@ pub struct StepDatabase {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DatabaseStep {
-    /// Its members restart in turn, with the newest revision of their root.
+    /// Restarts the members one at a time, with the newest revision of their root file system.
     Update,
     /// Starts an [upgrade](crate::database::upgrade) to a later major version. Refused during another one, or without a backup.
     Upgrade { to: String },
@@ -95,8 +99,10 @@ pub enum DatabaseStep {
     Cancel,
     /// Takes an upgrade to its next phase. Refused as stale if none is due.
     Advance,
-    /// Starts a lost database from files that a running operation has fetched, and that this major version wrote.
+    /// Starts a lost database from backup files that a running operation has fetched. `version` is the major
+    /// version that wrote them.
     Restore { files: FetchedFiles, version: String },
-    /// Removes the members of a database that has not started from its fetched files. It is lost again.
+    /// Removes the members of a database that has not started from its fetched backup files. The database
+    /// counts as lost again.
     AbandonRestore,
 }

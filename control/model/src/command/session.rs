@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Digest, SessionId, Since, Timestamp, UserId, tenancy::TotpSecret};
 
-/// A logout. A session is a signed token, so the state records only the sessions that ended before their expiry.
+/// A logout. A session is a signed token, so the state records only the sessions that ended before their
+/// expiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndSession {
     pub user: UserId,
@@ -18,24 +19,24 @@ pub struct EndSession {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTotp {
     pub user: UserId,
-    /// None: the password is enough from now on.
+    /// `None` turns TOTP off, so that the password alone suffices.
     pub secret: Option<TotpSecret>,
     /// Hashes of the new recovery codes.
     #[serde(default, with = "Since::<4>")]
     pub recovery_codes: BTreeSet<Digest>,
-    /// The time step of the code that proved the secret.
+    /// The TOTP time step of the code with which the user confirmed the secret.
     #[serde(default, with = "Since::<4>")]
     pub step: u64,
 }
 
 impl SetTotp {
-    /// Without recovery codes, as cities below the fourth level store it.
+    /// Builds the command without recovery codes, as cities below the fourth level store it.
     pub fn plain(user: UserId, secret: Option<TotpSecret>) -> Self {
         Self { user, secret, recovery_codes: BTreeSet::new(), step: 0 }
     }
 }
 
-/// Consumes the code of a login. Refused as stale when the code was used before.
+/// Marks a login's second-factor code as used. Refused as stale if the code was used before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UseSecondFactor {
     pub user: UserId,

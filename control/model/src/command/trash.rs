@@ -15,7 +15,7 @@ pub struct MoveToTrash {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreFromTrash {
     pub subject: Subject,
-    /// None: the name that it had.
+    /// `None` keeps the object's former name.
     pub name: Option<Name>,
 }
 
@@ -23,7 +23,8 @@ pub struct RestoreFromTrash {
 pub struct PurgeFromTrash {
     pub subject: Subject,
     pub reason: PurgeReason,
-    /// The generation that the scheduler decided for: it is stale after a restore and another deletion.
+    /// The generation for which the scheduler decided to purge. The command is stale if the object was
+    /// restored and deleted again since.
     pub basis: Option<u64>,
 }
 

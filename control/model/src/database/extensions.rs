@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::Name;
 
-/// Those that PostgreSQL marks as trusted, and common ones that only add types, functions and indexes.
+/// Allowed by default: the extensions that PostgreSQL marks as trusted, and common ones that only add types,
+/// functions and indexes.
 const BUILT_IN: &str = "
     bloom btree_gin btree_gist citext cube dict_int earthdistance fuzzystrmatch hstore intarray isn lo ltree
     pg_stat_statements pg_trgm pgcrypto plpgsql postgis postgis_raster postgis_topology seg tablefunc tcn tsm_system_rows
@@ -15,7 +16,7 @@ pub fn built_in() -> impl Iterator<Item = &'static str> {
     BUILT_IN.split_whitespace()
 }
 
-/// `added`: by an administrator.
+/// `added` holds the extensions that an administrator has allowed in addition.
 pub fn is_allowed(extension: &Name, added: &BTreeSet<Name>) -> bool {
     added.contains(extension) || built_in().any(|name| name == extension.as_str())
 }

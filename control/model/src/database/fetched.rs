@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 use super::{Database, Durability, Encryption, Engine, Restore, settings::Settings, upgrade::Period};
 use crate::{Digest, Name, ResourceId, Resources, Timestamp, keys::WrappedSecret};
 
-/// The start of a member's message about a restore that further attempts would not complete.
+/// Prefix of a member's message when a restore has failed and retrying would not help.
 pub const RESTORE_REFUSED: &str = "the restore is refused";
 
 /// Backup files on a node, and the moment to restore from them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchedFiles {
-    /// The node stores them under this id, which no database has.
+    /// The id under which the node stores the files. It is not the id of any database.
     pub id: ResourceId,
-    /// Gives the key of the files, and the password of the engine in them.
+    /// The secret from which the files' encryption key and the restored engine's password are derived.
     pub secret: WrappedSecret,
-    /// None: the end of their log.
+    /// Time to recover to; `None` for the end of the fetched log.
     pub to: Option<Timestamp>,
 }
 
@@ -41,13 +41,13 @@ pub struct DatabaseDescription {
     pub engine: Engine,
     /// The major version that wrote the files.
     pub version: String,
-    /// The password of the platform's own user in the files is derived from it.
+    /// The secret from which the password of the platform's own database user in these files is derived.
     pub engine_secret: Digest,
     pub members: u8,
     pub resources: Resources,
     pub durability: Durability,
     pub network: Option<ResourceId>,
-    /// With their password verifiers.
+    /// Users with their password verifiers.
     pub users: BTreeMap<Name, String>,
     pub schemas: BTreeSet<Name>,
     pub main_schema: Option<Name>,

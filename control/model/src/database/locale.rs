@@ -1,7 +1,7 @@
 //! The locales by which a database sorts text. PostgreSQL uses ICU's rules, and MariaDB the collation that is closest to them.
 
-/// Languages, by the part of their MariaDB collation's name. Those of `unicode_520` sort by Unicode's default rules. Except for
-/// `croatian`, MySQL has the same collations, so that it reads exports.
+/// Maps the language part of a MariaDB collation name to its languages. `unicode_520` sorts by Unicode's
+/// default rules. MySQL has the same collations, except `croatian`, so it can read exports.
 const LANGUAGES: &[(&str, &[&str])] = &[
     ("unicode_520", &["bg", "ca", "de", "el", "en", "fr", "ga", "it", "lb", "nl", "pt"]),
     ("croatian", &["hr"]),
@@ -21,7 +21,7 @@ const LANGUAGES: &[(&str, &[&str])] = &[
     ("turkish", &["tr"]),
 ];
 
-/// The stored spelling, `pt-PT`, also of `pt_PT.UTF-8`; none for an unknown language.
+/// Normalises a locale such as `pt_PT.UTF-8` to the stored spelling, `pt-PT`; `None` for an unknown language.
 pub fn parse(text: &str) -> Option<String> {
     let text = text.to_ascii_lowercase();
     let text = text.strip_suffix(".utf-8").or_else(|| text.strip_suffix(".utf8")).unwrap_or(&text);

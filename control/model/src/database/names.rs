@@ -1,6 +1,6 @@
 //! The reserved names of users and inner databases.
 
-/// What the engines and the platform call their own users and databases.
+/// Names that the engines and the platform use for their own users and databases.
 const RESERVED: [&str; 12] = [
     "scp",
     "postgres",
@@ -16,7 +16,7 @@ const RESERVED: [&str; 12] = [
     "performance_schema",
 ];
 
-/// Whether no tenant's user or inner database can have this name.
+/// Whether the name is reserved, so that a tenant cannot use it for a user or a logical database.
 pub fn is_reserved(name: &str) -> bool {
     ["scp_", "pg_"].iter().any(|it| name.starts_with(it)) || RESERVED.contains(&name)
 }

@@ -13,7 +13,7 @@ pub type Settings = BTreeMap<String, String>;
 pub struct Setting {
     pub name: &'static str,
     pub values: Values,
-    /// For people.
+    /// Human-readable default value.
     pub default: &'static str,
     pub needs_restart: bool,
 }
@@ -23,26 +23,26 @@ pub enum Values {
         min: u64,
         max: u64,
     },
-    /// From `min` to the member's memory in MiB divided by `mib_each`, and at most `max`.
+    /// A number from `min` up to the member's memory in MiB divided by `mib_each`, and at most `max`.
     NumberByMemory {
         min: u64,
         mib_each: u64,
         max: u64,
     },
-    /// From `min_kib` to the member's memory divided by `share`, and at most 1 GiB.
+    /// A size from `min_kib` up to the member's memory divided by `share`, and at most 1 GiB.
     Size {
         min_kib: u64,
         share: u64,
     },
-    /// 0 turns it off.
+    /// A duration; 0 turns the setting off.
     Duration {
         min_ms: u64,
     },
     OneOf(&'static [&'static str]),
-    /// Separated by commas; may be empty.
+    /// A comma-separated subset of these values; may be empty.
     SomeOf(&'static [&'static str]),
     TimeZone,
-    /// Also `+01:00`.
+    /// A time zone, or an offset such as `+01:00`.
     TimeZoneOrOffset,
 }
 
@@ -72,7 +72,7 @@ const POSTGRES: &[Setting] = &[
     live("work_mem", Values::Size { min_kib: 64, share: 4 }, "4MB"),
 ];
 
-/// Without `NO_ENGINE_SUBSTITUTION`, so that a table which names MyISAM becomes InnoDB.
+/// The default omits `NO_ENGINE_SUBSTITUTION`, so that a table which names MyISAM becomes InnoDB.
 pub const SQL_MODE_DEFAULT: &str = "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER";
 
 const SQL_MODES: &[&str] = &[
@@ -118,13 +118,13 @@ pub const fn all(engine: Engine) -> &'static [Setting] {
     }
 }
 
-/// Whatever its case and its underscores, so that `timezone` and `time_zone` work in both engines.
+/// Finds a setting, ignoring case and underscores, so that `timezone` and `time_zone` work in both engines.
 pub fn find(engine: Engine, name: &str) -> Option<&'static Setting> {
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     all(engine).iter().find(|setting| plain(setting.name) == plain(name))
 }
 
-/// Those of a database's settings that are known and valid, in their stored spelling.
+/// The known and valid settings of a database, in their stored spelling.
 pub fn valid(engine: Engine, settings: &Settings, memory_mib: u64) -> Vec<(&'static Setting, String)> {
     let check = |setting: &'static Setting| {
         Some((setting, setting.values.parse(settings.get(setting.name)?, memory_mib)?))
@@ -136,14 +136,14 @@ pub fn default_max_connections(memory_mib: u64) -> u64 {
     (memory_mib / 8).clamp(50, 1_000)
 }
 
-/// A number and one of some units, multiplied.
+/// Parses a number with one of these units, and multiplies it by the unit's factor.
 fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
     let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;
     number.parse::<u64>().ok()?.checked_mul(*factor)
 }
 
-/// Of `64MB`, `64MiB` or `64M`.
+/// Parses a size such as `64MB`, `64MiB` or `64M`.
 pub fn size_kib(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let text = text.strip_suffix("ib").or_else(|| text.strip_suffix('b')).unwrap_or(&text);
@@ -162,7 +162,8 @@ fn size_kib_max(memory_mib: u64, share: u64) -> u64 {
     (memory_mib / share).min(1 << 10) << 10
 }
 
-/// Whether it has the form of a name in the time zone database. Only a server knows whether the zone exists.
+/// Whether `text` has the form of a name in the time zone database. Only a server knows whether the zone
+/// exists.
 pub fn is_zone_name(text: &str) -> bool {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "/_+-".contains(it);
     text.len() <= 64 && text.starts_with(|it: char| it.is_ascii_uppercase()) && text.chars().all(is_plain)
@@ -205,7 +206,7 @@ impl Values {
         }
     }
 
-    /// What is valid for a member with that memory, for people.
+    /// Describes, for users, the valid values for a member with `memory_mib` of memory.
     pub fn describe(&self, memory_mib: u64) -> String {
         match *self {
             Self::Number { min, max } => format!("{min} to {max}"),

@@ -17,7 +17,7 @@ use crate::{Epoch, Timestamp, message::Message};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Period {
     pub since: Timestamp,
-    /// None: it is the current period.
+    /// End of the period; `None` for the current period.
     pub until: Option<Timestamp>,
 }
 
@@ -27,22 +27,23 @@ impl Period {
     }
 }
 
-/// A version that a database had.
+/// A major version that a database had before an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerVersion {
     pub version: String,
-    /// The last moment of its backups, by the clock of the primary.
+    /// The end of this version's backups, by the primary's clock.
     pub until: Timestamp,
 }
 
 /// The current or the last upgrade of a database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// The index of the command that started it.
+    /// The index of the command that started the upgrade.
     pub id: Epoch,
     pub from: String,
     pub to: String,
-    /// The data is not converted, but restored to the end of this period.
+    /// Set if an upgrade is being reverted: the data is then restored to the end of this backup period
+    /// instead of being converted.
     pub reverts_to: Option<Period>,
     pub phase: UpgradePhase,
     /// When the phase started.
@@ -51,9 +52,9 @@ pub struct Upgrade {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradePhase {
-    /// The primary serves, and converts a test restore.
+    /// The primary keeps serving, and tries the conversion on a test restore.
     Rehearsing,
-    /// It waits until all members run.
+    /// The upgrade waits until all members run.
     Ready,
     Converting,
     /// The replicas are copied from the primary, and a full backup is made.
@@ -74,13 +75,13 @@ impl UpgradePhase {
         }
     }
 
-    /// Whether the database still has its former version, and can keep it.
+    /// Whether the upgrade can still fail safely, leaving the database at its former version.
     pub const fn can_fail(&self) -> bool {
         matches!(self, Self::Rehearsing | Self::Ready | Self::Converting)
     }
 }
 
-/// What a primary has done for an upgrade.
+/// A primary's progress report for an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
     pub id: Epoch,
@@ -90,7 +91,7 @@ pub struct UpgradeReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpgradeOutcome {
     Rehearsed,
-    /// With the end of the former version's backups.
+    /// The data was converted. Holds the time at which the former version's backups end.
     Converted(Timestamp),
     Failed(String),
 }

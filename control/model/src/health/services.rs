@@ -9,7 +9,8 @@ pub struct ServiceFacts {
     pub working: usize,
     pub down: usize,
     pub unchecked: usize,
-    /// Those of the unchecked whose server runs a release without probes. An upgrade in progress is no failure.
+    /// Number of services that were not checked because their server runs a release without probes. They do
+    /// not count as failures, because an upgrade is in progress.
     pub needing_upgrade: usize,
     pub starting: usize,
 }

@@ -53,7 +53,7 @@ impl Message {
     }
 }
 
-/// Words a description that is stored as messages, or as `prose` where there are none.
+/// Renders a description that is stored as messages, or as `prose` if there are none.
 pub fn english_or(messages: &[Message], prose: &str) -> String {
     let sentences: Vec<String> = messages.iter().map(Message::english).collect();
     if sentences.is_empty() { prose.to_owned() } else { sentences.join("; ") }

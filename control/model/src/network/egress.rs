@@ -21,10 +21,12 @@ use super::{
 /// VXLAN's UDP port (RFC 7348).
 pub const TUNNEL_PORT: u16 = 4789;
 
-/// Tracked connections of one project on one server, in each direction: a sixteenth of Linux's default table.
+/// Maximum number of conntrack entries for one project on one server, in each direction: a sixteenth of
+/// Linux's default table.
 pub const CONNECTIONS_MAX: u32 = 16_384;
 
-/// Links between routers and their servers, and link-local addresses.
+/// Ranges that the platform uses itself: the links between routers and their servers, and link-local
+/// addresses.
 const RESERVED: [&str; 2] = ["100.64.0.0/10", "169.254.0.0/16"];
 
 /// A destination in the servers' networks that an administrator opened for one project.
@@ -90,12 +92,13 @@ pub struct Perimeter {
 }
 
 impl Perimeter {
-    /// For the server with the mesh address `own` and these interface addresses.
+    /// Builds the perimeter of the server with the mesh address `own` and these interface addresses.
     pub fn new(network: &NodeNetwork, own: IpAddr, interfaces: &BTreeSet<InterfaceAddress>) -> Self {
         let members: BTreeSet<IpAddr> =
             network.members.iter().copied().chain([own]).filter(IpAddr::is_ipv4).collect();
         let has_member = |range: &IpRange| members.iter().any(|member| range.contains(*member));
-        // A network that is for floating IPs is the outside, unless servers are in it.
+        // Do not block a subnet that holds floating IPs, because it counts as outside the city, unless
+        // servers are in it.
         let is_outside = |range: &IpRange| {
             !has_member(range) && network.uplinks.iter().any(|uplink| uplink.range.overlaps(*range))
         };
@@ -124,7 +127,8 @@ impl Perimeter {
         }
     }
 
-    /// The step that decides about a packet of a project with these allowances. `None`: the packet leaves the city.
+    /// The rule that matches a packet from a project with these allowances; `None` if no rule matches and the
+    /// packet leaves the city.
     pub fn judge(&self, allowed: &BTreeSet<Allowance>, to: Ipv4Addr, payload: Payload) -> Option<Step> {
         let address = IpAddr::V4(to);
         self.steps.iter().copied().find(|step| match step {

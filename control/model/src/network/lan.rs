@@ -13,18 +13,19 @@ use super::{
 /// Ethernet's MTU. Bridged networks use no tunnel, so their guests have all of it.
 pub const ETHERNET_MTU: u32 = 1500;
 
-/// Where a router's only segment is bridged to, and what its guests must not reach there.
+/// The LAN to which a router's only network is bridged, and the destinations there that its guests must not
+/// reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lan {
-    /// Place in [`super::node::NodeNetwork::uplinks`].
+    /// Index into [`super::node::NodeNetwork::uplinks`].
     pub uplink: usize,
     /// IPv4 addresses of all servers.
     pub servers: BTreeSet<IpAddr>,
-    /// Closed on every server, whatever else is allowed.
+    /// Ports that guests can never reach on any server, whatever else is allowed.
     pub platform_ports: BTreeSet<u16>,
-    /// The servers' other ports are open.
+    /// Guests may reach the servers on all ports except `platform_ports`.
     pub reaches_servers: bool,
-    /// What an administrator opened for the project.
+    /// Destinations that an administrator has opened for the project.
     pub allowed: BTreeSet<Allowance>,
 }
 

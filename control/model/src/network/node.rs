@@ -27,19 +27,20 @@ use super::{
 };
 use crate::{Name, ProjectId, ResourceId, VmId};
 
-/// Hardware address.
+/// A MAC address.
 pub type Mac = [u8; 6];
 
-/// The gateway's hardware address: one, on every node, in every network, so that a guest that moves finds it again.
+/// The gateway's MAC address. It is the same on every node and in every network, so that a guest that moves
+/// finds it again.
 pub const GATEWAY_MAC: Mac = [0x02, 0x53, 0x43, 0, 0, 1];
 
-/// Routers and segments are numbered in the city, from 1 on and all differently. The names of interfaces, the VXLAN
-/// identifier and the addresses of the transit link follow from the number.
+/// The number of a router or segment, unique in the city and starting at 1. Interface names, the VXLAN
+/// identifier and the addresses of the transit link are derived from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NetNumber(pub u32);
 
 impl NetNumber {
-    /// So many transit links of eight addresses each fit 100.64.0.0/10.
+    /// Limited by how many transit links of eight addresses each fit in 100.64.0.0/10.
     pub const MAX: Self = Self((1 << 19) - 1);
     pub const NAMESPACE_PREFIX: &str = "scp-router-";
 
@@ -52,13 +53,13 @@ impl NetNumber {
 /// All networks of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeNetwork {
-    /// Where the other members are: tunnels are taken from nobody else, and no guest reaches them.
+    /// Addresses of the other members. Tunnels are accepted only from them, and no guest can reach them.
     pub members: BTreeSet<IpAddr>,
     pub routers: BTreeMap<NetNumber, Router>,
-    /// Where floating addresses live.
+    /// The uplinks that carry floating IPs.
     pub uplinks: Vec<Uplink>,
-    /// Every floating address of the city, whichever node has it: guests reach them in the servers' subnets too, where they
-    /// reach nothing else.
+    /// Every floating IP of the city, whichever node has it. Guests can reach them even in the servers'
+    /// subnets, where they can reach nothing else.
     pub floating: BTreeSet<Ipv4Addr>,
     /// Every known address of every server, beside those in `members`.
     pub server_addresses: BTreeSet<IpAddr>,
@@ -66,20 +67,21 @@ pub struct NodeNetwork {
     pub platform_ports: BTreeSet<u16>,
     /// The projects that have routers here.
     pub tenants: BTreeMap<ProjectId, Tenant>,
-    /// The application router's address, on the one node that holds it. Every node has it in `floating` too.
+    /// The floating IP of the HTTP router, set only on the node that holds it. Every node also lists it in
+    /// `floating`.
     pub own: Option<OwnFloating>,
     pub encryption: TunnelEncryption,
-    /// The keys of those in `members` that have one.
+    /// The WireGuard keys of the `members` that have one.
     pub keys: BTreeMap<IpAddr, WireGuardKey>,
 }
 
-/// A floating address that leads to the server itself: to TCP ports on which a process listens at 0.0.0.0.
+/// A floating IP that leads to the server itself: to TCP ports on which a process listens at 0.0.0.0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnFloating {
     pub address: Ipv4Addr,
-    /// The uplink on which it is answered for: place in [`NodeNetwork::uplinks`].
+    /// The uplink on which the node answers for the address, as an index into [`NodeNetwork::uplinks`].
     pub uplink: usize,
-    /// Only these and ping are reachable at the address. [`NodeNetwork::platform_ports`] never are.
+    /// Only these ports and ping are reachable at the address. [`NodeNetwork::platform_ports`] never are.
     pub ports: BTreeSet<u16>,
 }
 
@@ -87,38 +89,43 @@ pub struct OwnFloating {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Router {
     pub segments: BTreeMap<NetNumber, Segment>,
-    /// Whether guests reach outside, through the server's own address unless they have a floating one.
+    /// Whether guests can reach the outside. They use the server's own address unless they have a floating
+    /// IP.
     pub has_way_out: bool,
-    /// `shop.internal`: names of its ports are told with it and without.
+    /// The DNS domain, such as `shop.internal`. Port names resolve with and without it.
     pub domain: String,
-    /// Names and addresses of all its ports, wherever they are.
+    /// Names and addresses of all of the router's ports, on any node.
     pub names: Vec<DnsName>,
     /// Addresses of the members of each security group that a rule refers to, wherever they are.
     pub groups: BTreeMap<ResourceId, BTreeSet<IpAddr>>,
-    /// What may come in at ports of this node. One entry for each set of rules that differs.
+    /// Ingress policies of the ports on this node, one entry for each distinct set of rules.
     pub policies: Vec<Policy>,
-    /// Floating addresses of ports on this node, and those whose ports are forwarded from here.
+    /// Floating IPs of ports on this node, and those whose ports are forwarded from this node.
     pub floating: Vec<Floating>,
-    /// From where ports of its floating addresses are forwarded, if that is another node.
+    /// The node that forwards the ports of the router's floating IPs, if that is another node.
     pub entrance: Option<Entrance>,
-    /// Each next hop is in one of its subnets.
+    /// Static routes. Each next hop is in one of the router's subnets.
     pub routes: Vec<StaticRoute>,
-    /// Ranges that are inside besides its subnets, through address pairs and routes. No packet from outside has such a source.
+    /// Ranges that count as internal besides the router's subnets, because of allowed address pairs and
+    /// static routes. A packet from outside may not have its source in them.
     pub inner_ranges: BTreeSet<IpRange>,
-    /// Its only segment is bridged to an uplink. It then uses no tunnel and routes nothing.
+    /// Set if the router's only segment is bridged to an uplink. The router then uses no tunnel and routes
+    /// nothing.
     pub lan: Option<Lan>,
-    /// Addresses that several ports have as a pair. ARP decides which of them holds one.
+    /// Addresses that are an allowed address pair of several ports. ARP decides which port currently holds
+    /// each address.
     pub shared: BTreeSet<Ipv4Addr>,
-    /// Ports of guests that are being migrated here. Their taps exist and are in no bridge; the ports are still elsewhere.
+    /// Ports of guests that are being migrated here. Their tap devices exist but are not bridged yet, because
+    /// traffic still goes to the source node.
     pub arriving: BTreeMap<ResourceId, VmId>,
 }
 
-/// The node that answers for all floating addresses of a router whose ports are forwarded. What guests answer goes back
-/// through it.
+/// The node that answers for all of a router's floating IPs that have port forwards. The guests' replies go
+/// back through it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entrance {
     pub node: IpAddr,
-    /// Ports of guests to which it forwards.
+    /// The guests' ports to which the entrance forwards.
     pub ports: BTreeSet<(ForwardProtocol, Ipv4Addr, u16)>,
 }
 
@@ -126,7 +133,7 @@ pub struct Entrance {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
     pub subnets: Vec<Subnet>,
-    /// What the node itself offers guests here, as it does the gateway.
+    /// Services that the node itself offers to guests on this segment, like the gateway.
     pub services: Vec<Service>,
     /// Ports of guests on this node.
     pub here: Vec<LocalPort>,
@@ -134,22 +141,22 @@ pub struct Segment {
     pub elsewhere: Vec<RemotePort>,
 }
 
-/// An address of a segment that is on every node, and its TCP ports.
+/// An address of a segment that exists on every node, and its TCP ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub address: IpAddr,
     pub first_port: u16,
     pub last_port: u16,
-    /// Who may come from outside, where a floating address leads to it.
+    /// External sources that may connect, if a floating IP leads to the service.
     pub outside: BTreeSet<IpRange>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
     pub range: IpRange,
-    /// The same on every node.
+    /// The gateway address, the same on every node.
     pub gateway: IpAddr,
-    /// Whether the router forwards packets from and to it.
+    /// Whether the router forwards packets from and to the subnet.
     pub is_routed: bool,
     pub options: SubnetOptions,
 }
@@ -165,28 +172,31 @@ impl Subnet {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalPort {
     pub id: ResourceId,
-    /// None: an application instance. Its link is the host end of a veth pair, and it gets no metadata.
+    /// `None` for an application instance, whose link is the host end of a veth pair, and which gets no
+    /// metadata.
     pub vm: Option<VmId>,
     pub mac: Mac,
-    /// DHCP gives the guest the first one of each family.
+    /// The port's addresses. DHCP gives the guest the first of each family.
     pub addresses: Vec<IpAddr>,
-    /// What its guest is told to be called.
+    /// Host name that is assigned to the port's guest.
     pub hostname: Name,
-    /// Place in the router's [`Router::policies`].
+    /// Index into the router's [`Router::policies`].
     pub policy: usize,
     pub filter: PortFilter,
 }
 
-/// How a port departs from the default, which is to send anything from its own addresses.
+/// A port's exceptions from the default filter, which lets a guest send anything from its own addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortFilter {
-    /// Nothing passes in either direction.
+    /// A disabled port passes no traffic in either direction.
     pub is_disabled: bool,
-    /// The connections that its guest may start; `from` of a rule is the destination. None: all.
+    /// The connections that the guest may open; `from` of a rule is the destination. `None` allows all.
     pub egress: Option<Policy>,
-    /// Further addresses that its guest may use, each with a hardware address. The platform's own are excepted.
+    /// Additional addresses that the guest may use, each with a MAC address. The platform's own addresses are
+    /// excluded.
     pub pairs: BTreeSet<(IpRange, Mac)>,
-    /// Its guest may use `pairs` with any hardware address but the gateway's, and gets this node's frames for unknown ones.
+    /// The guest may use `pairs` with any MAC address except the gateway's, and receives this node's frames
+    /// for unknown MAC addresses.
     pub has_any_mac: bool,
 }
 
@@ -195,7 +205,7 @@ pub struct PortFilter {
 pub struct RemotePort {
     pub mac: Mac,
     pub addresses: Vec<IpAddr>,
-    /// Where that node is.
+    /// Address of the node that has the port.
     pub node: IpAddr,
 }
 
@@ -217,7 +227,7 @@ pub struct Rule {
     pub from: Source,
 }
 
-/// Of TCP and UDP the ports, both ends included.
+/// An IP protocol; for TCP and UDP, with an inclusive port range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Protocol {
     Any,
@@ -229,7 +239,7 @@ pub enum Protocol {
         first: u16,
         last: u16,
     },
-    /// Of IPv4 and IPv6.
+    /// ICMP and ICMPv6.
     Icmp,
     /// One type of ICMP or ICMPv6, with one code or all.
     IcmpType {
@@ -245,7 +255,7 @@ pub enum Source {
     Range(IpRange),
     /// Members of a security group, by their own addresses: see [`Router::groups`].
     Group(ResourceId),
-    /// The same, by their addresses of one family.
+    /// Members of a security group, by their addresses of one family.
     GroupIn(ResourceId, IpFamily),
 }
 
@@ -258,17 +268,17 @@ impl Source {
     }
 }
 
-/// An address outside that leads to a port, and is what the port is seen as there.
+/// An external address that leads to a port, and under which the port appears outside.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floating {
     pub address: Ipv4Addr,
-    /// The uplink on which it is answered for: place in [`NodeNetwork::uplinks`].
+    /// The uplink on which the node answers for the address, as an index into [`NodeNetwork::uplinks`].
     pub uplink: usize,
     pub leads_to: LeadsTo,
 }
 
 impl Floating {
-    /// None where all leads to one port.
+    /// The port forwards; empty if all traffic goes to one port.
     pub fn forwards(&self) -> &[Forward] {
         match &self.leads_to {
             LeadsTo::Port(_) => &[],
@@ -279,9 +289,10 @@ impl Floating {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeadsTo {
-    /// Everything, both ways.
+    /// All traffic, in both directions, maps to one port.
     Port(Ipv4Addr),
-    /// Some of its TCP and UDP ports, each to a port of some guest, on whichever node, or of a service.
+    /// Some TCP and UDP ports of the address, each forwarded to a port of a guest on any node, or of a
+    /// service.
     Forwards(Vec<Forward>),
 }
 
@@ -308,13 +319,13 @@ impl ForwardProtocol {
     }
 }
 
-/// A network of the city, in which floating addresses are.
+/// A network of the city that contains floating IPs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Uplink {
     pub range: IpRange,
-    /// Replies of its floating addresses leave through it; none: as the server's own packets do.
+    /// The gateway for replies from floating IPs; if `None`, they are routed like the server's own packets.
     pub gateway: Option<Ipv4Addr>,
-    /// The server's interface; none: the one that the server reaches the other members through.
+    /// The server's interface; `None` for the one through which it reaches the other members.
     pub interface: Option<String>,
     pub vlan: Option<u16>,
     /// Whether guests may reach the servers' own subnets.

@@ -16,9 +16,9 @@ pub struct SubnetOptions {
     /// Guests get no default route. The platform still needs the address in `gateway` for DHCP, DNS and metadata.
     pub has_no_gateway: bool,
     pub has_no_dhcp: bool,
-    /// In order of preference. Empty: the router's own resolver.
+    /// DNS servers in order of preference. If empty, the router's own resolver is used.
     pub dns_servers: Vec<IpAddr>,
-    /// The addresses that are allocated automatically. Empty: the whole range.
+    /// The addresses that are allocated automatically; if empty, the entire range.
     pub pools: Vec<AddressPool>,
     /// Host routes, which guests get by DHCP.
     pub routes: Vec<StaticRoute>,
@@ -66,10 +66,11 @@ impl fmt::Display for StaticRoute {
 pub struct RouterOptions {
     /// The router forwards nothing. DHCP, DNS and metadata continue.
     pub is_disabled: bool,
-    /// The external network that is its gateway. Floating IPs do not depend on it.
+    /// The external network that is the router's gateway. Floating IPs do not depend on it.
     pub external: Option<ResourceId>,
-    /// Subnets that are connected one by one, each with the port whose address the router has besides the gateway's.
-    /// Of a network that has no subnet here, all subnets with a gateway are connected.
+    /// Subnets that are connected individually, each with the port that gives the router an address besides
+    /// the gateway's. If none of a network's subnets is listed, all of its subnets that have a gateway are
+    /// connected.
     pub interfaces: BTreeMap<ResourceId, Option<ResourceId>>,
     pub routes: Vec<StaticRoute>,
 }
@@ -91,6 +92,6 @@ pub struct PortOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AddressPair {
     pub range: IpRange,
-    /// None: the port's own.
+    /// `None` means the port's own MAC address.
     pub mac: Option<Mac>,
 }

@@ -4,14 +4,14 @@ use std::{fmt, net::IpAddr, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// A range of addresses. The bits behind the prefix are zero.
+/// A range of addresses. The bits after the prefix are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct IpRange {
     first: IpAddr,
     prefix: u8,
 }
 
-/// Why a text or a pair is no range.
+/// Why a string or a pair is not a valid IP range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     #[error("{0:?} is not a range of addresses, as 10.0.0.0/24 or fd00::/64 is")]
@@ -22,7 +22,7 @@ pub enum RangeError {
     BitsBehindPrefix { address: IpAddr, prefix: u8, range: IpRange },
 }
 
-/// Addresses as numbers, all in 128 bits.
+/// Converts an address of either family to a 128-bit number.
 fn number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(u32::from(address)),
@@ -35,7 +35,7 @@ fn bits(address: IpAddr) -> u8 {
 }
 
 impl IpRange {
-    /// A range by its first address.
+    /// Creates a range from its first address.
     pub fn new(first: IpAddr, prefix: u8) -> Result<Self, RangeError> {
         let range = Self::around(first, prefix)?;
         match range.first == first {
@@ -44,7 +44,7 @@ impl IpRange {
         }
     }
 
-    /// The range of that length that an address is in.
+    /// The range with this prefix length that contains `address`.
     pub fn around(address: IpAddr, prefix: u8) -> Result<Self, RangeError> {
         let bits = bits(address);
         if prefix > bits {
@@ -71,17 +71,17 @@ impl IpRange {
         self.first.is_ipv4()
     }
 
-    /// How many addresses it has; of the whole of IPv6, one fewer.
+    /// The number of addresses; for the entire IPv6 space, one fewer.
     pub fn size(self) -> u128 {
         1u128.checked_shl(u32::from(bits(self.first) - self.prefix)).unwrap_or(u128::MAX)
     }
 
-    /// The address at that place, from 0 on; none: it has fewer.
+    /// The address at index `place`, starting at 0; `None` if the range is smaller.
     pub fn nth(self, place: u128) -> Option<IpAddr> {
         (place < self.size()).then(|| address_of(self.first.is_ipv4(), number(self.first) + place))
     }
 
-    /// The place of an address in it.
+    /// The index of an address in the range.
     pub fn place_of(self, address: IpAddr) -> Option<u128> {
         self.contains(address).then(|| number(address) - number(self.first))
     }
@@ -91,12 +91,12 @@ impl IpRange {
         address.is_ipv4() == self.is_ipv4() && within.contains(&number(address))
     }
 
-    /// Whether every address of `other` is in it.
+    /// Whether this range contains every address of `other`.
     pub fn covers(self, other: Self) -> bool {
         self.prefix <= other.prefix && self.contains(other.first)
     }
 
-    /// Its only address, if it has just one.
+    /// The range's address, if it has exactly one.
     pub fn single(self) -> Option<IpAddr> {
         (self.size() == 1).then_some(self.first)
     }
@@ -128,7 +128,7 @@ impl fmt::Display for IpRange {
 impl FromStr for IpRange {
     type Err = RangeError;
 
-    /// An address alone is the range that has only it.
+    /// A bare address is parsed as the range that contains only that address.
     fn from_str(text: &str) -> Result<Self, RangeError> {
         let no_range = || RangeError::Text(text.chars().take(64).collect());
         let (address, prefix) = match text.trim().split_once('/') {

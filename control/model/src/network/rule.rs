@@ -28,7 +28,7 @@ impl IpFamily {
         if range.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// The range of all its addresses.
+    /// The range of all addresses of this family.
     pub fn everything(self) -> IpRange {
         let first = match self {
             Self::V4 => Ipv4Addr::UNSPECIFIED.into(),
@@ -43,13 +43,14 @@ impl IpFamily {
 pub struct GroupRule {
     pub direction: RuleDirection,
     pub family: IpFamily,
-    /// TCP and UDP ports from 0 mean that no ports were named.
+    /// For TCP and UDP, a port range that starts at 0 means that the user named no ports.
     pub protocol: Protocol,
-    /// The source of an ingress rule, the destination of an egress rule. None: every address of the family.
+    /// The source of an ingress rule, or the destination of an egress rule. `None` matches every address of
+    /// the family.
     pub peer: Option<Source>,
-    /// The protocol as it was written, such as `6` for TCP. None: its usual name.
+    /// The protocol as it was written, such as `6` for TCP; `None` for its usual name.
     pub protocol_name: Option<String>,
-    /// The range as it was written, such as `10.0.0.5/24`. None: its usual form.
+    /// The range as it was written, such as `10.0.0.5/24`; `None` for its usual form.
     pub range_text: Option<String>,
     pub description: String,
 }
@@ -67,7 +68,7 @@ impl GroupRule {
         }
     }
 
-    /// The same as one rule for each family that it covers.
+    /// Converts a rule into one rule for each family that it covers.
     pub fn per_family(direction: RuleDirection, rule: Rule) -> Vec<Self> {
         let new = |family, peer| Self::new(direction, family, rule.protocol, peer);
         match rule.from {
@@ -77,7 +78,7 @@ impl GroupRule {
         }
     }
 
-    /// What it allows. Two rules of one direction with the same effect are duplicates.
+    /// The traffic that the rule allows. Two rules of one direction with the same effect are duplicates.
     pub fn effect(&self) -> Rule {
         let from = match self.peer {
             None => Source::Range(self.family.everything()),
@@ -127,7 +128,7 @@ impl Protocol {
         }
     }
 
-    /// A protocol such as `gre`.
+    /// Looks up a protocol by a name such as `gre`.
     pub fn named(name: &str) -> Option<Self> {
         NAMED.iter().find(|(known, _)| *known == name).map(|(_, number)| Self::Number(*number))
     }
@@ -136,7 +137,7 @@ impl Protocol {
         NAMED.iter().find(|(_, known)| *known == number).map(|(name, _)| *name)
     }
 
-    /// `8` or `3/4`: a type, or a type and a code.
+    /// Parses an ICMP type such as `8`, or a type and a code such as `3/4`.
     pub(super) fn icmp_type(text: &str) -> Result<Self, String> {
         let number = |text: &str| {
             text.trim().parse::<u8>().map_err(|_| format!("{text:?} is not an ICMP type or code: 0 to 255"))

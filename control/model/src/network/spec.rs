@@ -15,15 +15,16 @@ use super::{
 };
 use crate::{ResourceId, Since, VmId};
 
-/// Addresses that lead into the city: a range of the network that servers are in, or of another one that they reach.
+/// A range of addresses through which the outside reaches the city. It is part of the servers' network, or of
+/// another network that they reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternalNetwork {
     pub range: IpRange,
-    /// Never given to anybody: routers, printers, the servers themselves.
+    /// Addresses that are never allocated: routers, printers, the servers themselves.
     pub excluded: BTreeSet<IpRange>,
-    /// Replies of floating addresses leave through it; none: as the servers' own packets do.
+    /// The gateway for replies from floating IPs; if `None`, they are routed like the servers' own packets.
     pub gateway: Option<Ipv4Addr>,
-    /// Interface of the servers; none: the one by which they reach each other.
+    /// The servers' interface; `None` for the one through which they reach each other.
     pub interface: Option<String>,
     pub vlan: Option<u16>,
     /// Whether guests may reach the servers' own subnets.
@@ -44,37 +45,37 @@ impl ExternalNetwork {
     }
 }
 
-/// A broadcast domain of one project, on as many nodes as its ports.
+/// A broadcast domain of one project, which spans the nodes of its ports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// Decided in `apply`.
+    /// Assigned in `apply`.
     pub number: Option<NetNumber>,
-    /// None of its ports passes traffic.
+    /// No port of a disabled network passes traffic.
     #[serde(default, with = "Since::<3>")]
     pub is_disabled: bool,
-    /// The default for new ports that name no security groups.
+    /// Port security is off by default for new ports that name no security groups.
     #[serde(default, with = "Since::<3>")]
     pub has_no_port_security: bool,
-    /// The external network to which it is bridged: its ports are hosts of that LAN.
+    /// The external network to which this network is bridged. Its ports are then hosts of that LAN.
     #[serde(default, with = "Since::<3>")]
     pub external: Option<ResourceId>,
 }
 
-/// Addresses of a network.
+/// An address range of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
     pub network: ResourceId,
     pub range: IpRange,
-    /// None asked for: the first.
+    /// Gateway address; defaults to the subnet's first address.
     pub gateway: Option<IpAddr>,
     #[serde(default, with = "Since::<3>")]
     pub options: SubnetOptions,
 }
 
-/// Joins networks, and leads outside.
+/// Connects networks to each other and to the outside.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Router {
-    /// Decided in `apply`.
+    /// Assigned in `apply`.
     pub number: Option<NetNumber>,
     pub networks: BTreeSet<ResourceId>,
     pub has_way_out: bool,
@@ -82,12 +83,12 @@ pub struct Router {
     pub options: RouterOptions,
 }
 
-/// The connections that are allowed at ports that have it.
+/// The connections that are allowed at the ports that have this group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecurityGroup {
     /// Ingress rules.
     pub rules: BTreeSet<Rule>,
-    /// Whether members let each other in.
+    /// Whether the group's members may connect to each other.
     pub admits_members: bool,
     /// Only the egress rules in `rules_by_id` apply. Otherwise the group allows all egress.
     #[serde(default, with = "Since::<3>")]
@@ -98,7 +99,7 @@ pub struct SecurityGroup {
 }
 
 impl SecurityGroup {
-    /// Other groups that its rules refer to.
+    /// Other groups that this group's rules refer to.
     pub fn groups(&self) -> impl Iterator<Item = ResourceId> {
         let peers = self.rules_by_id.values().filter_map(|rule| rule.peer);
         self.rules.iter().map(|rule| rule.from).chain(peers).filter_map(|peer| peer.group())
@@ -111,15 +112,16 @@ impl SecurityGroup {
     }
 }
 
-/// A place in a network.
+/// An attachment point in a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Port {
     pub network: ResourceId,
-    /// The VM that is connected to it.
+    /// The VM that is connected to the port.
     pub vm: Option<VmId>,
-    /// None asked for: one that follows from its id.
+    /// If not requested, the MAC address is derived from the port's id.
     pub mac: Option<Mac>,
-    /// One of each family unless the options say otherwise; those that are not asked for are chosen.
+    /// One address of each family unless the options say otherwise. Addresses that are not requested are
+    /// allocated.
     pub addresses: BTreeSet<IpAddr>,
     pub groups: BTreeSet<ResourceId>,
     #[serde(default, with = "Since::<3>")]
@@ -134,17 +136,19 @@ impl Port {
     }
 }
 
-/// An address of an external network, and where it leads: everything to one port, or some of its own ports to several.
+/// An address of an external network, and its destination: either all traffic goes to one port, or some of
+/// its TCP and UDP ports are forwarded to several.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FloatingIp {
     pub external: ResourceId,
-    /// None asked for: a free one.
+    /// If not requested, a free address is allocated.
     pub address: Option<Ipv4Addr>,
-    /// The port to which everything goes, and which is seen outside under this address.
+    /// The port that receives all traffic, and appears outside under this address.
     pub port: Option<ResourceId>,
-    /// In the order of its own ports, each of which leads to one place. None while `port` has everything.
+    /// Port forwards, ordered by external port, each with one destination. Empty while `port` receives all
+    /// traffic.
     pub forwards: BTreeSet<PortForward>,
-    /// The address of `port` to which it leads. None: the first one of IPv4.
+    /// The address of `port` that the floating IP leads to; `None` for its first IPv4 address.
     #[serde(default, with = "Since::<3>")]
     pub fixed_address: Option<Ipv4Addr>,
 }
@@ -155,7 +159,7 @@ impl FloatingIp {
         Self { external, address: None, port: None, forwards: BTreeSet::new(), fixed_address: None }
     }
 
-    /// The address of its port to which it leads.
+    /// The address of `port` that the floating IP leads to.
     pub fn target(&self, port: &Port) -> Option<Ipv4Addr> {
         let chosen = self.fixed_address.filter(|address| port.addresses.contains(&IpAddr::V4(*address)));
         chosen.or_else(|| match port.addresses.first()? {
@@ -165,7 +169,7 @@ impl FloatingIp {
     }
 }
 
-/// A TCP or UDP port of a floating address that leads to one of a VM.
+/// A TCP or UDP port of a floating IP that is forwarded to a port of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortForward {
     pub protocol: ForwardProtocol,
@@ -178,11 +182,11 @@ pub struct PortForward {
 /// How a new VM is connected.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmNetwork {
-    /// Its ports, in their order; none: one in the network that each project has.
+    /// The VM's ports, in order. If empty, the VM gets one port in its project's own network.
     pub ports: Vec<NewPort>,
-    /// Makes a security group for this VM alone, beside those of its ports.
+    /// Creates a security group for this VM alone, in addition to those of its ports.
     pub allow: BTreeSet<Rule>,
-    /// Gives it a floating address: of this external network, or of any.
+    /// Gives the VM a floating IP, from the given external network or from any.
     pub public: Option<Public>,
 }
 
@@ -194,34 +198,35 @@ pub enum Public {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewPort {
-    /// None: the project's own.
+    /// `None` means the project's own network.
     pub network: Option<ResourceId>,
     pub addresses: BTreeSet<IpAddr>,
-    /// None: the project's `default`.
+    /// `None` means the project's `default` group.
     pub groups: Option<BTreeSet<ResourceId>>,
     #[serde(default, with = "crate::Since::<3>")]
     pub id: NewPortId,
-    /// None: it is chosen.
+    /// If `None`, a MAC address is assigned automatically.
     #[serde(default, with = "crate::Since::<3>")]
     pub mac: Option<Mac>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewPortId {
-    /// The id follows from the VM's.
+    /// The port's id is derived from the VM's id.
     #[default]
     Derived,
-    /// Ports that are created together are ordered by their ids in the guest.
+    /// The client chose the port's id. The guest sees ports that are created together in the order of their
+    /// ids.
     Chosen(ResourceId),
     /// This port is attached as it is, and outlives the VM. The other fields are not used.
     Existing(ResourceId),
 }
 
-/// A rule as people write it: `tcp:22`, `udp:5000-5010`, `icmp`, `icmp:3/4`, `gre`, `ip:47`, `any`.
+/// Parses a rule as users write it: `tcp:22`, `udp:5000-5010`, `icmp`, `icmp:3/4`, `gre`, `ip:47`, `any`.
 pub fn protocol(text: &str) -> Result<Protocol, String> {
     let text = text.trim().to_ascii_lowercase();
     let (word, ports) = match text.split_once([':', '/']) {
-        // `80/tcp`, as firewalls and containers have it.
+        // Also accept `80/tcp`, as firewalls and containers write it.
         Some((ports, word @ ("tcp" | "udp"))) => (word, Some(ports.trim())),
         Some((word, ports)) => (word.trim(), Some(ports.trim())),
         None => (text.as_str(), None),

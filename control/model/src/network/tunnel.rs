@@ -15,7 +15,7 @@ use super::lan::ETHERNET_MTU;
 /// WireGuard's UDP port on every node. It is not the customary 51820, which an administrator's own VPN may use.
 pub const WIREGUARD_PORT: u16 = 7689;
 
-/// The city's setting.
+/// The city-wide setting for encrypting tunnels.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TunnelEncryption {
     #[default]
@@ -64,12 +64,12 @@ pub enum TunnelBackEnd {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTunnels {
     pub back_end: TunnelBackEnd,
-    /// `None`: the node cannot encrypt.
+    /// `None` if the node cannot encrypt.
     pub key: Option<WireGuardKey>,
     /// The node has applied [`TunnelEncryption::On`]: it sends and accepts no tenant traffic in clear text.
     pub blocks_clear_text: bool,
     /// The interface that receives a copy of the tunnels' frames.
     pub mirror: Option<String>,
-    /// The collector that receives samples of them.
+    /// The collector that receives samples of the tunnels' frames.
     pub sflow: Option<SocketAddr>,
 }

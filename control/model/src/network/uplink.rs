@@ -13,8 +13,8 @@ pub type Uplinks = BTreeMap<ResourceId, UplinkState>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UplinkState {
     Working,
-    /// The probes disagree. When a gateway fails or returns, all nodes reach this state before the first one leaves it, so
-    /// no node appears better than another and no address moves.
+    /// The recent probes disagree. When a gateway fails or returns, all nodes enter this state before any
+    /// leaves it, so no node looks better than another and no floating IP moves needlessly.
     Uncertain,
     /// The interface is missing, is down, or has no carrier.
     NoCarrier,

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::ResourceId;
 
-/// A packet that is no answer, as the port that it is for sees it: behind a floating address, with that port's own number.
+/// A packet that is not a reply, as it arrives at the destination's NIC. If a floating IP forwarded it, the
+/// port number is already translated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Packet {
     pub from: IpAddr,
@@ -21,17 +22,17 @@ pub struct Packet {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Payload {
-    /// To that port.
+    /// TCP to the given destination port.
     Tcp(u16),
-    /// To that port.
+    /// UDP to the given destination port.
     Udp(u16),
-    /// An echo request of the family that the packet is of.
+    /// An echo request of the packet's address family.
     Icmp,
     Other,
 }
 
 impl Payload {
-    /// What a floating address may forward.
+    /// The protocol and port, if a floating IP can forward this payload.
     pub fn forwardable(self) -> Option<(ForwardProtocol, u16)> {
         match self {
             Self::Tcp(port) => Some((ForwardProtocol::Tcp, port)),
@@ -40,7 +41,7 @@ impl Payload {
         }
     }
 
-    /// The same packet behind the address that forwarded it.
+    /// The payload after a floating IP has forwarded it.
     pub fn forwarded_to(protocol: ForwardProtocol, port: u16) -> Self {
         match protocol {
             ForwardProtocol::Tcp => Self::Tcp(port),
@@ -49,7 +50,7 @@ impl Payload {
     }
 }
 
-/// The first rule that lets a packet in; none: it is dropped.
+/// The first rule that admits a packet; `None` if it is dropped.
 pub fn allowed_by<'a>(
     policy: &'a Policy,
     groups: &BTreeMap<ResourceId, BTreeSet<IpAddr>>,

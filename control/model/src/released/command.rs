@@ -97,7 +97,8 @@ macro_rules! commands {
 }
 pub(crate) use commands;
 
-/// The tag of release 0.2's extra command, if this value needs it.
+/// Release 0.2 has separate commands for some forms of `CreateVm`, `CreateFlavor` and `CreateImage`. Returns
+/// that command's tag if this value is such a form.
 fn absorbed_tag(command: &Command) -> Option<u32> {
     match command {
         Command::CreateVm(vm) if vm.attachments.is_some() => Some(CONNECTED_VM),
@@ -142,7 +143,7 @@ fn read<'de, A: VariantAccess<'de>>(tag: u32, payload: A) -> Result<Command, A::
     })
 }
 
-/// Reads a command whose tag follows from the stored number by this function.
+/// Deserialises a command, using the function to map the stored number to the command's tag.
 struct CommandVisitor(fn(u32) -> Option<u32>);
 
 impl<'de> Visitor<'de> for CommandVisitor {

@@ -19,13 +19,15 @@ use serde::Serialize;
 
 use crate::Level;
 
-/// A line that is not indented names a type. Each line below it is a member: its level, its name, and its shape.
+/// The stored formats of all releases. An unindented line names a type, and each line below it gives a
+/// member's level, name and shape.
 pub const FORMATS: &str = include_str!("formats.txt");
 
 /// Enums of the standard library, which have no line in [`FORMATS`] and never grow.
 const STANDARD_ENUMS: [&str; 3] = ["Result", "IpAddr", "SocketAddr"];
 
-/// By the name of the type and the member's index, which is its position unless its shape ends with a tag.
+/// Levels, keyed by the type's name and the member's index. The index is the member's position unless its
+/// shape ends with a tag.
 static MEMBER_LEVELS: LazyLock<BTreeMap<(&str, u32), u32>> = LazyLock::new(|| {
     let (mut levels, mut type_name, mut position) = (BTreeMap::new(), "", 0);
     for line in FORMATS.lines() {
@@ -42,7 +44,8 @@ static MEMBER_LEVELS: LazyLock<BTreeMap<(&str, u32), u32>> = LazyLock::new(|| {
     levels
 });
 
-/// A variant that no release has is of the level that is being developed.
+/// The format level that introduced an enum variant. A variant that no release has yet gets the level in
+/// development.
 fn variant_level(enum_name: &str, index: u32) -> u32 {
     match enum_name {
         command::ABSORBED | command::AMENDED_IN_LEVEL_2 => Level::RESOURCES.0,

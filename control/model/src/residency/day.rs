@@ -17,7 +17,7 @@ use crate::Timestamp;
 pub struct Day(Date);
 
 impl Day {
-    /// None: there is no such day, or it is before 1970.
+    /// Returns `None` if the date does not exist or is before 1970.
     pub fn new(year: u16, month: u8, day: u8) -> Option<Self> {
         let month = Month::try_from(month).ok()?;
         let date = Date::from_calendar_date(year.into(), month, day).ok()?;
@@ -29,7 +29,7 @@ impl Day {
         Timestamp(u64::try_from(seconds).expect("a day is not before 1970") * 1000)
     }
 
-    /// The day of a point in time; the last one of the year 9999 for all that are later.
+    /// The day that contains `at`. Times after the year 9999 map to its last day.
     pub fn of(at: Timestamp) -> Self {
         let seconds = i64::try_from(at.0 / 1000).unwrap_or(i64::MAX);
         Self(OffsetDateTime::from_unix_timestamp(seconds).map_or(Date::MAX, OffsetDateTime::date))

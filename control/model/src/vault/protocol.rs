@@ -12,27 +12,28 @@ use crate::{ResourceId, Timestamp};
 
 /// The object under which the city's state is stored.
 pub const STATE: ResourceId = ResourceId::from_u128(0);
-/// The plain text of a piece. A change of one byte in a volume costs this much.
+/// Size of a piece before compression and encryption. Changing one byte of a volume resends this much.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// A chunk that does not compress, with the overhead of zstd and of the encryption.
+/// Size of a chunk that does not compress, with the overhead of zstd and of the encryption.
 pub const PIECE_BYTES_MAX: usize = CHUNK_BYTES + (64 << 10);
 
-/// Names a file of ciphertext.
+/// Identifies a piece: one encrypted file of a backup in the partner's vault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// The end of its retention, which is also its generation.
+    /// The end of the piece's retention, which is also its generation.
     pub until: Timestamp,
     /// A volume, a database, or [`STATE`].
     pub object: ResourceId,
     pub name: String,
 }
 
-/// One backup. Its *record* is in numbered pieces: the state itself, or the list of an object's chunks.
+/// One backup in a vault. Its *record* is stored in numbered pieces, and contains either the city's state or
+/// the list of an object's chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub until: Timestamp,
     pub object: ResourceId,
-    /// By the home city's clock.
+    /// Time by the home city's clock.
     pub at: Timestamp,
     pub pieces: u32,
 }
@@ -45,16 +46,16 @@ impl Record {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultRequest {
-    /// The newest backup of each object that was stored by then.
+    /// Lists the newest backup of each object that was stored by then.
     List {
         to: Option<Timestamp>,
     },
-    /// Whether a piece is there and matches its checksum.
+    /// Checks whether a piece exists and matches its checksum.
     Has(Piece),
-    /// An intact piece of that name stays as it is.
+    /// Stores a piece. An intact piece of that name stays unchanged.
     Put(Piece, Bytes),
     Get(Piece),
-    /// Makes a backup visible, after all of its pieces.
+    /// Makes a backup visible. Sent after all of its pieces are stored.
     Commit(Record),
     /// Release 0.3 does not know this request.
     Repository(RepositoryRequest),
@@ -74,7 +75,7 @@ impl VaultRequest {
 pub enum VaultReply {
     Listing(Listing),
     Has(bool),
-    /// It is synced to disk.
+    /// The data is synced to disk.
     Stored,
     Piece(Bytes),
     Repository(RepositoryReply),
@@ -84,7 +85,7 @@ pub enum VaultReply {
 pub struct Listing {
     pub used_bytes: u64,
     pub quota_bytes: u64,
-    /// Nothing is on the disk whose retention ended before this.
+    /// Everything whose retention ended before this time has been removed from the disk.
     pub removed_before: Timestamp,
     pub newest: Vec<StoredBackup>,
 }
@@ -92,7 +93,7 @@ pub struct Listing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredBackup {
     pub record: Record,
-    /// By the partner's clock, so that an intruder at home cannot date a backup back.
+    /// Time by the partner's clock, so that an intruder in the home city cannot backdate a backup.
     pub stored_at: Timestamp,
     /// How many backups of the object there are, up to this one.
     pub count: u64,

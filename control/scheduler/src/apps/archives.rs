@@ -4,9 +4,10 @@ use scp_model::{Command, app::cron::MINUTE_MS, command::DeleteArchive};
 
 use crate::Round;
 
-/// An uploaded package is used within seconds; the rest is for people who use the API by hand.
+/// How long an unused uploaded package is kept. It is normally used within seconds; the margin is for people
+/// who call the API by hand.
 const ARCHIVE_UNUSED_MS: u64 = 60 * MINUTE_MS;
-/// The files that an operation has written wait this long for their download.
+/// How long the files that an operation has written are kept for download.
 const EXPORT_KEPT_MS: u64 = 24 * 60 * MINUTE_MS;
 
 pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {

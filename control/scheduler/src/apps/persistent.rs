@@ -27,9 +27,10 @@ use scp_state::{
 use super::{Placed, Plan};
 use crate::{Round, board::Board};
 
-/// After so many failed starts in a row, another server is tried.
+/// Number of consecutive failed starts after which another server is tried.
 const FAILURES_BEFORE_MOVE: u32 = 3;
-/// A node that has not removed an instance after this probably has a hung disk. Moving the share's server fences it.
+/// A node that has not removed an instance within this time probably has a hung disk. The share's server is
+/// then moved, which fences that node.
 const REMOVAL_MS: u64 = 60_000;
 
 /// The application that runs on the server of a share, with the release that is to run there next.
@@ -82,7 +83,7 @@ impl<'a> Plan<'_, 'a> {
         self.template(release).is_some_and(|it| it.persistence.is_some())
     }
 
-    /// The instances of other releases that merge the files or serve from them.
+    /// The instances of other releases that merge into the persistent files or serve from them.
     fn rivals_of(&self, release: u64) -> impl Iterator<Item = Placed<'a>> {
         self.instances()
             .filter(move |(_, it)| it.release != release && it.job.merges() && self.is_persistent(it.release))
@@ -118,7 +119,7 @@ impl<'a> Plan<'_, 'a> {
         !self.has_tasks() && state.nodes.values().any(fits)
     }
 
-    /// Whether a release has a place once the instances of other releases have ended.
+    /// Whether some node can take the release's instance once the instances of other releases have ended.
     fn fits_alone(&self, release: u64) -> bool {
         let (state, Some(template)) = (self.round.state, self.template(release)) else { return false };
         let fits = |node: &Node| {
@@ -135,7 +136,8 @@ impl<'a> Plan<'_, 'a> {
             || self.can_move(template, share)
     }
 
-    /// Whether the next release is taking the files over, so that nothing of the live one may start.
+    /// Whether the next release is taking over the persistent files, so that no instance of the live release
+    /// may start.
     pub(super) fn is_switching(&self) -> bool {
         let status = self.app.status;
         let Some((number, release)) = status.next.zip(status.newest()) else { return false };
@@ -151,7 +153,8 @@ impl<'a> Plan<'_, 'a> {
             && (has_begun() || self.has_data(number) && self.fits_alone(number))
     }
 
-    /// `job` is the release command or the first web instance.
+    /// Plans the next step of a release that takes over the files. `job` is the release command or the first
+    /// web instance.
     pub(super) fn take_over(&self, board: &mut Board<'a>, number: u64, job: Job) -> Option<AppStep> {
         let own = |job: Job| self.instances().find(|(_, it)| it.release == number && it.job == job);
         if self.app.status.needs_staging(number) {
@@ -174,7 +177,8 @@ impl<'a> Plan<'_, 'a> {
         self.place(board, number, job).or_else(|| self.fail_if_overdue(board, number, job))
     }
 
-    /// Whether the live release may get another web instance. The first one merges the files alone.
+    /// Whether the live release may get another web instance. The first instance must finish merging the
+    /// files before others start.
     pub(super) fn may_start(&self, live: u64) -> bool {
         let web = self.web_of(Some(live));
         let is_merging = !web.is_empty() && web.iter().all(|(_, it)| it.run == InstanceRun::Starting);

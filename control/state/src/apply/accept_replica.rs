@@ -32,7 +32,7 @@ impl Effect for AcceptReplica {
         if replica.defect == Some(Defect::Missing) {
             return refuse(format!("the replica on {node} is missing, so there is nothing to continue with"));
         }
-        // A guest that still runs has cached data that the replica lacks.
+        // The VM must be stopped, because a running guest has cached data that the replica lacks.
         volume.vm.into_iter().try_for_each(|vm| resources::is_stopped(state, self.volume, vm))?;
         let project = state.project_of(subject);
         let status = change.state.storage.volumes.get_mut(&self.volume).expect("the volume was found above");

@@ -14,12 +14,13 @@ use super::{
     check::{at_most, room_for},
 };
 
-/// A path with its query.
+/// Size limit of a path with its query.
 const QUESTION_BYTES_MAX: usize = 8 << 10;
 const USER_BYTES_MAX: usize = 256;
-/// A signed text with a certificate.
+/// Size limit of a signed text with a certificate.
 const DOCUMENT_BYTES_MAX: usize = 4 << 10;
-/// All their documents are in one row of a snapshot.
+/// Maximum number of partner cities' audit statements, limited because all of them are in one row of a
+/// snapshot.
 const WITNESSES_MAX: usize = 128;
 
 impl Effect for RecordAccess {
@@ -37,7 +38,8 @@ impl Effect for RecordAccess {
     }
 }
 
-/// A client of a database can copy all of it, so each one counts as an export.
+/// Lists an export or a transfer as an outside copy. Each database connection counts as an export, because
+/// its client can copy all the data.
 fn list_departure(access: &RecordAccess, change: &mut Change<'_>) {
     let (place, country) = match (access.access, &access.abroad) {
         (Access::Content | Access::Export, Some(abroad)) => {
@@ -74,7 +76,7 @@ impl Effect for CountersignAudit {
         let held = state.audit_witnesses().find(|(treaty, _)| treaty.id == self.treaty).map(|(_, it)| it);
         let witness = match (held, self.witness.conflict) {
             (Some(held), _) if held.conflict.is_some() => return Ok(()),
-            // The earlier text proves what the partner's log held.
+            // Keep the earlier signed text, because it proves what the partner's log held.
             (Some(held), conflict @ Some(AuditConflict::Theirs(_))) => {
                 AuditWitness { conflict, ..held.clone() }
             }

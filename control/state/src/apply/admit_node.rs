@@ -22,12 +22,12 @@ use crate::{
 };
 
 impl Effect for AdmitNode {
-    /// Repeating it is fine for the node that used the token, for as long as it is a member: the answer
-    /// was lost, and it asks again.
+    /// The node that used the token may repeat the command as long as it is a member, in case the response
+    /// was lost.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let now = change.now();
         let token = change.state.join_tokens.get(&self.token);
-        // A wrong secret is answered as an unknown token: whoever guesses learns nothing.
+        // Treat a wrong secret like an unknown token, so that guessing reveals nothing.
         let token = token.filter(|token| {
             token.secret_digest == self.secret_digest || scp_mutant::on("token-secret-ignored")
         });
@@ -60,12 +60,12 @@ pub(super) fn key_is_of(id: NodeId, key: &PublicKey) -> Verdict {
     Ok(())
 }
 
-/// Makes the node a member, or updates the member that it is.
+/// Makes the node a member, or updates its existing membership.
 pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile: &NodeProfile) -> Verdict {
     key_is_of(id, &key)?;
     match change.state.nodes.get(&id) {
         Some(node) if node.public_key == key => return set_profile(change, id, profile),
-        // Two keys whose hashes begin alike: one in 2^64 by chance.
+        // Another key has the same node id. The chance of that is one in 2^64.
         Some(_) => return Err(Rejection::IdTaken { subject: Subject::Node(id) }),
         None => {}
     }
@@ -83,7 +83,7 @@ pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile
     Ok(())
 }
 
-/// A member's new profile; no event when nothing is new.
+/// Stores a member's new profile. Records no event if nothing has changed.
 pub(super) fn set_profile(change: &mut Change<'_>, id: NodeId, profile: &NodeProfile) -> Verdict {
     let before = change.state.known_node(id)?.profile.clone();
     if before == *profile {
@@ -120,14 +120,14 @@ pub(super) fn profile_is_acceptable(state: &State, id: NodeId, profile: &NodePro
     protocol_is_near(state, id, profile.protocol)
 }
 
-/// A member reads what is written at the city's level, and is at most one release ahead of it.
+/// Checks that a member can read the city's level, and is at most one release ahead of it.
 fn protocol_is_near(state: &State, id: NodeId, protocol: u32) -> Verdict {
     if state.level > Level::FIRST {
         let Level(city) = state.level;
         let fits = (city..=city.saturating_add(PROTOCOL_DISTANCE_MAX)).contains(&protocol);
         return if fits { Ok(()) } else { Err(Rejection::ProtocolTooFar { node: protocol, city }) };
     }
-    // Near to each member: so release 0.1 decides it, which may apply the same command.
+    // Compare with each member, as release 0.1 does, which may apply the same command.
     let others = state.nodes.values().filter(|node| node.id != id).map(|node| node.profile.protocol);
     let farthest = others.max_by_key(|other| other.abs_diff(protocol));
     match farthest {

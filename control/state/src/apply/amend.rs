@@ -45,7 +45,8 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
                 Some(restoration) => change.recreate(it, command, restoration)?,
                 None => effect(command).apply(change)?,
             }
-            // It was made before, and may have other labels by now.
+            // This repeats an earlier creation. Leave the object's labels alone, because they may have
+            // changed since.
             if is_there && audit::created(command).is_some() {
                 return Ok(());
             }

@@ -33,7 +33,8 @@ impl Change<'_> {
         if let (Age::New, Actor::User(user, _)) = (age, self.actor) {
             after.creator = Some(user);
         }
-        // The time of an object that had no annotations starts with the event of the amended command.
+        // Also record the time if only the amended command caused an event, so that an object without
+        // annotations gets its first change time.
         if is_changed || !self.events.is_empty() {
             after.changed_at = self.now();
             self.state.tenancy.annotations.insert(subject, Arc::new(after));
@@ -60,7 +61,7 @@ fn within_bounds(annotations: &Annotations) -> Verdict {
 }
 
 impl State {
-    /// Empty for an object that has none.
+    /// An object's annotations; empty if it has none.
     pub fn annotations(&self, subject: Subject) -> &Annotations {
         self.tenancy.annotations.get(&subject).map_or(Annotations::NONE, |annotations| annotations)
     }

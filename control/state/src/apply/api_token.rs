@@ -59,7 +59,8 @@ impl Effect for CreateApiToken {
         }
         let scope = NameScope::ApiTokens(user);
         change.state.name_is_free(scope, &self.name, "API token")?;
-        // A program that rotates its token would otherwise reach the limit after some years.
+        // At the limit, drop the token that expired first. A program that rotates its token would otherwise
+        // reach the limit after some years.
         let own = change.state.api_tokens_of(user).count();
         let is_full = own >= API_TOKENS_OF_USER_MAX && change.state.level >= scp_model::Level::FOURTH;
         let expired = change.state.api_tokens_of(user).filter(|it| is_full && it.has_expired(now));
@@ -86,7 +87,7 @@ impl Effect for RevokeApiToken {
 }
 
 impl Effect for RecordApiTokenUse {
-    /// Several nodes may ask for it at once: the first one counts.
+    /// Several nodes may propose this concurrently; the first one counts.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let now = change.now();
         let Some(token) = change.state.tenancy.api_tokens.get(&self.id) else {
@@ -107,13 +108,13 @@ impl Change<'_> {
         self.event(Subject::ApiToken(id), None, EventKind::ApiTokenRevoked);
     }
 
-    /// With their user, or because all that it has are revoked.
+    /// Drops a user's API tokens, when the user is deleted or all of them are revoked.
     pub(super) fn drop_api_tokens_of(&mut self, user: UserId) {
         let ids: Vec<ApiTokenId> = self.state.api_tokens_of(user).map(|token| token.id).collect();
         ids.into_iter().for_each(|id| self.drop_api_token(id));
     }
 
-    /// Those that may nothing but what is in this project, which is being deleted.
+    /// Drops the tokens that are limited to this project, which is being deleted.
     pub(super) fn drop_api_tokens_for(&mut self, project: ProjectId) {
         let only =
             self.state.tenancy.api_tokens.values().filter(|token| token.limits.project == Some(project));
@@ -122,7 +123,7 @@ impl Change<'_> {
     }
 }
 
-/// Whether the API token with which something is asked, if any, is in force and lets that be asked.
+/// Checks that the proposal's API token, if any, is valid and permits the command.
 pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Verdict {
     let Actor::Program { user, token, .. } = proposal.actor else { return Ok(()) };
     let refused = |why: &str| Err(Rejection::Forbidden { why: why.into() });
@@ -135,7 +136,7 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
         proposal.command,
         Command::RecordApiTokenUse(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
     ) {
-        // They are what is written down of those who read.
+        // These commands are the audit records of read access.
         return Ok(());
     }
     if matches!(note.subject, Subject::ApiToken(_)) {
@@ -154,7 +155,7 @@ pub(super) fn permit(state: &State, proposal: &Proposal, note: &AuditNote) -> Ve
     Ok(())
 }
 
-/// Whether a project only accepts or rejects an image that is shared with it.
+/// Whether the proposal is only this project's acceptance or rejection of an image that is shared with it.
 fn is_answer_of(state: &State, project: ProjectId, proposal: &Proposal) -> bool {
     let Command::ChangeImage(change) = &proposal.command else { return false };
     state.compute.images.get(&change.id).is_some_and(|image| image.settings.members.contains_key(&project))

@@ -84,26 +84,29 @@ impl Change<'_> {
         self.event(subject, self.state.project_of(subject), EventKind::App(event));
     }
 
-    /// For a change that makes earlier plans stale.
+    /// Returns the application's status for modification, and starts a new revision so that earlier scheduler
+    /// plans become stale.
     pub(super) fn app_status(&mut self, id: ResourceId) -> &mut AppStatus {
         let status = Arc::make_mut(self.state.apps.statuses.entry(id).or_default());
         status.revision = self.index;
         status
     }
 
-    /// The application is new, or has another spec.
+    /// Handles a new application, or a change of its spec.
     pub(super) fn change_app(&mut self, id: ResourceId) {
         let (app, now) = (self.state.spec_of::<App>(id).expect(KNOWN).clone(), self.now());
         let status = self.app_status(id);
         status.wanted = status.wanted.clamp(app.scale.min, app.scale.max);
-        // The time for which it was stopped does not count.
+        // Restart the rollout's wait for a node, because the time during which the application was stopped
+        // does not count.
         restart_waiting(status, now);
         status.cron_handled.retain(|job, _| app.cron.contains_key(job));
         for job in app.cron.keys() {
             status.cron_handled.entry(job.clone()).or_insert(now);
         }
         let ports: Vec<ResourceId> = status.instances.values().filter_map(|instance| instance.port).collect();
-        // A first release that failed has no template to return to. Stopping or scaling does not run it again.
+        // After a failed first release there is no earlier template, so compare with the failed one. Stopping
+        // or scaling then does not run that release again.
         let failed =
             status.releases.values().next_back().filter(|it| matches!(it.phase, ReleasePhase::Failed(_)));
         if status.newest().or(failed).is_none_or(|release| release.template != app.template) {
@@ -144,7 +147,8 @@ impl Change<'_> {
         self.app_event(id, AppEvent::ReleaseCreated { release: number });
     }
 
-    /// Restarts the live release. Earlier restarts of it are forgotten, or they would displace the releases to roll back to.
+    /// Restarts the live release as a new release. Retired releases from earlier restarts are dropped, or
+    /// they would displace the releases that users can roll back to.
     pub(super) fn update_app(&mut self, id: ResourceId) {
         let mut app = self.state.spec_of::<App>(id).expect(KNOWN).clone();
         let AppStatus { releases, instances, .. } = self.app_status(id);
@@ -158,7 +162,7 @@ impl Change<'_> {
         self.respec(key_of(id), Spec::App(app));
     }
 
-    /// Of no effect unless the release is being rolled out.
+    /// Marks a release as failed, if it is being rolled out.
     pub(super) fn fail_release(&mut self, id: ResourceId, number: u64, why: String) {
         let status = self.app_status(id);
         if status.next.take_if(|next| *next == number).is_none() {
@@ -217,7 +221,8 @@ impl Change<'_> {
             TaskPhase::Pending | TaskPhase::Running | TaskPhase::Succeeded => None,
         };
         task.phase = phase;
-        // Cron jobs that succeed every minute would push all other events out.
+        // Record no event for a successful cron run, because a job that runs every minute would push all
+        // other events out.
         if failure.is_some() || task.cron.is_none() {
             self.app_event(app, AppEvent::TaskEnded { task: number, failure });
         }
@@ -238,13 +243,14 @@ impl Change<'_> {
         }
     }
 
-    /// Its record goes in a moment. The scheduler deletes its archives.
+    /// Called just before the application's record is removed. The scheduler deletes its archives.
     pub(super) fn end_app(&mut self, id: ResourceId) {
         self.remove_instances(id);
         self.state.apps.statuses.remove(&id);
     }
 
-    /// The city begins again from a backup. What waited or ran then may have run since, so it fails.
+    /// Fails the work that was waiting or running when the city's backup was made, because it may have run
+    /// since. Called when the city is restored from that backup.
     pub(super) fn lose_instances(&mut self) {
         const WHY: &str = "the city was restored from a backup";
         for (id, status) in self.state.apps.statuses.clone() {
@@ -261,8 +267,8 @@ impl Change<'_> {
     }
 }
 
-/// Takes a release that has its code past the build, and past the release command if that has succeeded before with the
-/// same code and databases. So a restart and a rollback run no migration.
+/// Moves a release that has its code past the build phase. Also skips the release command if it has succeeded
+/// before with the same code and databases, so that a restart or a rollback runs no migration.
 pub(super) fn advance(status: &mut AppStatus, number: u64) {
     let Some(release) = status.releases.get(&number).filter(|release| release.code.is_some()) else { return };
     let own = &release.template;
@@ -279,14 +285,14 @@ pub(super) fn advance(status: &mut AppStatus, number: u64) {
         if is_due { ReleasePhase::Preparing } else { ReleasePhase::Starting };
 }
 
-/// The release that is being rolled out gets its full time to find a node.
+/// Restarts the timer that limits how long the release being rolled out may wait for a node.
 pub(super) fn restart_waiting(status: &mut AppStatus, now: Timestamp) {
     if let Some(release) = status.next.and_then(|next| status.releases.get_mut(&next)) {
         release.waiting_since = now;
     }
 }
 
-/// Forgets the oldest releases, and of those first the ones that were never live.
+/// Forgets the oldest releases, starting with those that were never live.
 pub(super) fn prune_releases(status: &mut AppStatus) {
     while status.releases.len() > RELEASES_KEPT {
         let last = status.releases.keys().next_back().copied();

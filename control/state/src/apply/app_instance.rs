@@ -24,7 +24,8 @@ use super::{
 use crate::{apps::takes_of_instance, limits::MESSAGE_BYTES_MAX};
 
 impl Change<'_> {
-    /// This command's index is the instance's epoch. An instance that gets no port has failed, and says why.
+    /// Places an instance, with this command's index as its epoch. An instance that gets no port has failed,
+    /// and reports why.
     pub(super) fn place_instance(&mut self, app: ResourceId, number: u64, job: Job, node: NodeId) {
         let (key, now) = (InstanceKey { app, epoch: Epoch(self.index) }, self.now());
         let port = self.without_events(|change| change.whole(|change| change.make_port(key, job)));
@@ -61,8 +62,9 @@ impl Change<'_> {
         }
     }
 
-    /// The root of a new instance. A release that has started on the servers' packages stays on them wherever they serve: it
-    /// may need a package that the city's root lacks, and only a rollout can fail safely.
+    /// Selects the root file system of a new instance. A release that started on the servers' own packages
+    /// keeps using them where it can, because it may need a package that the city's root lacks, and only a
+    /// rollout can fail safely.
     fn select_root(&mut self, app: ResourceId, number: u64, node: NodeId) -> Option<ImageId> {
         let status = self.state.app(app).expect(KNOWN).status;
         let release = status.releases.get(&number).expect(KNOWN);
@@ -79,7 +81,8 @@ impl Change<'_> {
         newest.filter(|_| !is_served)
     }
 
-    /// For an instance's port: the ports of a cron job that runs every minute would push all other events out.
+    /// Runs `steps` without recording events. Used for instances' ports, because a cron job that runs every
+    /// minute would push all other events out.
     fn without_events<T>(&mut self, steps: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.events.len();
         let result = steps(self);
@@ -101,7 +104,7 @@ impl Change<'_> {
         self.make(id, project, &name, Spec::Port(port), None).map(|()| id)
     }
 
-    /// Its node is to remove it.
+    /// Requires the instance's node to remove it.
     pub(super) fn remove_instance(&mut self, key: InstanceKey) {
         let Some(Instance { node, takes, port, job, release, .. }) = self.state.instance(key).cloned() else {
             return;
@@ -121,7 +124,8 @@ impl Change<'_> {
         }
     }
 
-    /// Its node is lost or it has taken too long. A web instance or a build on a lost node is simply placed again.
+    /// Abandons an instance whose node is lost or that has taken too long. A web instance or a build on a
+    /// lost node is simply placed again.
     pub(super) fn abandon_instance(&mut self, key: InstanceKey, why: &str) {
         let Some(Instance { node, job, .. }) = self.state.instance(key).cloned() else { return };
         let is_up = self.state.nodes.get(&node).is_some_and(|node| node.is_up());
@@ -137,7 +141,7 @@ impl Change<'_> {
         let (why, now) = (clipped(why, MESSAGE_BYTES_MAX), self.now());
         let status = self.app_status(key.app);
         if matches!(job, Job::Web(_)) && status.live == Some(release) {
-            // It stays until its pause is over.
+            // The instance stays until its back-off is over.
             let count = status.failures.as_ref().map_or(1, |failures| failures.count.saturating_add(1));
             status.failures = Some(Failures { count, node, why: why.clone() });
             let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);
@@ -203,7 +207,7 @@ impl Change<'_> {
         {
             status.failures = None;
         }
-        // Another cause does not shorten the time for which it has been unhealthy.
+        // A new cause does not reset the time for which the instance has been unhealthy.
         if !matches!((&instance.run, &run), (InstanceRun::Unhealthy(_), InstanceRun::Unhealthy(_))) {
             instance.since = now;
         }

@@ -27,13 +27,13 @@ use crate::{
     approvals::{requester, unamended},
 };
 
-/// More open requests than this nobody reviews.
+/// Maximum open requests per requester; nobody would review more.
 const OF_REQUESTER_MAX: usize = 50;
-/// Every guarded command searches them.
+/// Maximum number of approvals, limited because every guarded command searches all of them.
 const APPROVALS_MAX: usize = 5000;
 /// An emergency access is reported at least this long, so that an approver with a second account cannot suppress its alert.
 const REPORTED_MS_MIN: u64 = 3600 * 1000;
-/// A policy with all its clauses fits.
+/// Size limit of an action's description, large enough for a policy with all its clauses.
 const WHAT_BYTES_MAX: usize = 16 << 10;
 
 fn forbidden(why: &str) -> Rejection {
@@ -65,7 +65,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// An administrator can create an API token for anybody, so no token speaks for an approver.
+    /// Requires a login: an administrator can create an API token for anybody, so no token can act as an
+    /// approver.
     fn is_logged_in_to_decide(&self, proposal: &Proposal) -> Verdict {
         match (unamended(&proposal.command), proposal.actor) {
             (Command::DecideApproval(_), Actor::Program { .. }) => {
@@ -75,7 +76,7 @@ impl Change<'_> {
         }
     }
 
-    /// An approver who requests with a login is the first of the two.
+    /// A requester who is an approver and has logged in counts as the first of the two.
     fn count_requester(&mut self, user: UserId, request: &RequestApproval) {
         if let Some(own) = self.state.tenancy.approvals.get_mut(&self.index)
             && self.state.tenancy.approvers.get(&request.need.rule).is_some_and(|it| it.contains(&user))
@@ -88,11 +89,12 @@ impl Change<'_> {
         self.event(project.map_or(Subject::City, Subject::Project), project, EventKind::Approval(event));
     }
 
-    /// Stores it under the command's index, and forgets those that are no longer listed.
+    /// Stores the approval under the command's index, and forgets those that are no longer listed.
     fn add_approval(&mut self, approval: Approval) -> Verdict {
         let now = self.now();
         let listed = || self.state.tenancy.approvals.values().filter(|it| it.is_listed(now));
-        // Requests leave room for emergencies.
+        // Requests and emergency accesses are counted separately, so that requests cannot block an emergency
+        // access.
         let alike = || listed().filter(|it| it.is_emergency == approval.is_emergency);
         let own = alike().filter(|it| it.requester == approval.requester);
         room_for("open requests of one person", own.count(), OF_REQUESTER_MAX)?;
@@ -189,7 +191,7 @@ impl Effect for DecideApproval {
             }
             let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
             match approval.is_emergency && (is_own || is_recent) {
-                // It ends, and stays reported.
+                // The approval ends, but is still reported.
                 true => {
                     approval.expires_at = approval.expires_at.min(now);
                     change.state.tenancy.approvals.insert(number, approval)
@@ -271,7 +273,8 @@ impl State {
         }
     }
 
-    /// A user is deleted. Clients choose ids, so a later user with this id must inherit nothing. A rule stays on without approvers.
+    /// Removes a deleted user from rules and approvals, because clients choose ids and a later user with this
+    /// id must inherit nothing. A rule stays on even without approvers.
     pub(super) fn forget_approver(&mut self, user: UserId) {
         let named = self.tenancy.approvers.iter().filter(|(_, approvers)| approvers.contains(&user));
         for rule in named.map(|(rule, _)| *rule).collect::<Vec<_>>() {
@@ -287,7 +290,8 @@ impl State {
         }
     }
 
-    /// Called after the deletion of a project, and after that of its last repository.
+    /// Removes a project's two-person rule. Called after the project is deleted, and again after its last
+    /// backup repository is.
     pub(super) fn forget_rule(&mut self, project: ProjectId) {
         if !self.is_only_in_backups(project) {
             self.tenancy.approvers.remove(&Some(project));

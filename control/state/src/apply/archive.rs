@@ -76,7 +76,8 @@ impl Change<'_> {
         }
     }
 
-    /// From level 4 on, users also store dumps as archives. The API limits their packages.
+    /// Whether the archive's size is within its limit. From level 4 on, users also store dumps as archives,
+    /// so they get the limit for images; the API limits their packages.
     fn has_valid_size(&self, archive: &CreateArchive) -> bool {
         let may_be_dump = self.state.level >= Level::FOURTH && !matches!(self.actor, Actor::Node(_));
         let limit = if self.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };
@@ -90,7 +91,7 @@ impl Change<'_> {
         self.store_archive(asked)
     }
 
-    /// The same for an archive of any owner, the city included.
+    /// Stores an archive for any owner, including the city.
     pub(super) fn store_archive(&mut self, asked: &CreateArchive) -> Verdict {
         let CreateArchive { id, project, name, visibility, content, held_by } = asked.clone();
         if let Some(there) = self.state.compute.images.get(&id) {
@@ -113,7 +114,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// A former runtime that other projects' releases still use stays until they are gone.
+    /// Deletes a project's archives. A former runtime's archive that other projects' releases still use stays
+    /// until those are gone.
     pub(super) fn drop_archives_of(&mut self, project: ProjectId) {
         let used = self.state.archives_in_use();
         let own = self.state.compute.images.values().filter(|it| it.is_archive && it.project == project);

@@ -14,7 +14,7 @@ use super::{
 use crate::{derived, feasibility};
 
 impl Effect for AssignImage {
-    /// Assigning where a copy failed is to try again.
+    /// Assigning a node on which the replica failed retries the fetch.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let Some(image) = change.state.compute.images.get(&self.image) else {
             return Err(stale(format!("{} is gone", Subject::Image(self.image))));

@@ -20,7 +20,7 @@ impl Effect for ReplaceAuthority {
         }
         change.whole(|change| {
             self.stolen.map_or(Ok(()), |node| RemoveNode { node, force: true }.apply(change))?;
-            // Each names the CA that it was made under.
+            // Revoke the unused join tokens, because each names the CA under which it was created.
             let unused = change.state.join_tokens.values().filter(|token| token.used.is_none());
             let unused: Vec<JoinTokenId> = unused.map(|token| token.id).collect();
             unused.into_iter().try_for_each(|id| RevokeJoinToken { id }.apply(change))

@@ -7,14 +7,14 @@ use scp_model::{NodeId, ResourceId, backup::BackupSchedule, holding::Holding};
 use super::Change;
 
 impl Change<'_> {
-    /// A schedule was `before`; none `now`: it is deleted. Backups that it no longer tells of have expired, or are left
-    /// behind.
+    /// Handles a schedule's change from `before` to `now`, which is `None` if it was deleted. Backups that it
+    /// no longer lists have expired, or are left behind.
     pub(super) fn settle_backups(&mut self, before: &BackupSchedule, now: Option<&BackupSchedule>) {
         if now.is_none() {
             self.state.leave_folder(before);
         }
         for (volume, known) in now.into_iter().flat_map(|now| &now.volumes) {
-            // The server that wrote it may have been removed since.
+            // The server that wrote the backup may have been removed since.
             if let Some(last) = known.last.filter(|last| self.state.nodes.contains_key(&last.node)) {
                 self.state.begin_holding(Holding::VolumeBackup(*volume), last.node);
             }

@@ -23,9 +23,10 @@ use super::{
 };
 use crate::{State, backup_targets::Repository, limits::MESSAGE_BYTES_MAX};
 
-/// An entry is one row of a snapshot of the state.
+/// Size limit of a catalog entry, which must fit in one row of a snapshot of the state.
 const ENTRY_BYTES_MAX: usize = 512 << 10;
-/// The status of a repository is one row too.
+/// Maximum number of broken snapshots, limited because a repository's status must fit in one row of a
+/// snapshot of the state.
 const BROKEN_MAX: usize = 10_000;
 
 impl Effect for ReportTarget {
@@ -150,14 +151,15 @@ impl State {
             let status = repository.objects.entry(object.subject).or_default();
             match self.saved_object(object.subject) {
                 Some(_) => (status.deleted_at, status.is_forgotten) = (None, false),
-                // It was deleted during its first backup.
+                // The object was deleted during its first backup.
                 None if is_first => status.deleted_at = Some(now),
                 None => {}
             }
         }
         repository.add(entry);
         let Some(ticket) = ticket else { return };
-        // The first backup after a loss stores that data again, if the item still has it.
+        // The first backup after a loss uploads the missing data again if the item still has it, which may
+        // repair broken snapshots.
         if repository.objects.get(&item).is_some_and(|it| it.saved_at.is_none()) {
             repository.recheck_broken();
         }
@@ -166,14 +168,16 @@ impl State {
             status.reread_at = now;
         }
         (status.saved_at, status.failure) = (Some(now), None);
-        // Other nodes report while the city's state is saved.
+        // For the city, use the ticket's index: other nodes may report backups while the city's state is
+        // being saved, and that state does not include them.
         status.saved_index = if item == Subject::City { ticket.index } else { self.index };
         repository.attempted(item, ticket, now);
     }
 
     fn record_gone(&self, key: &RepositoryKey, repository: &mut Repository, snapshots: &[Digest]) {
         let Some(target) = self.backups.targets.get(&key.target) else { return };
-        // An ancestor may have expired what the restored catalog still lists.
+        // A missing snapshot is not always a loss: the city that this one was rebuilt from may have expired
+        // snapshots that the restored catalog still lists.
         let is_sole_writer =
             !target.settings.is_paused && repository.status.done_at.contains_key(&RepositoryTask::Index);
         let mut vanished = 0;
@@ -290,7 +294,8 @@ impl Repository {
         }
     }
 
-    /// A ticket from before a correction of the clock completes no turn.
+    /// Records that the item's scheduled backup was attempted. A ticket from the future, issued before the
+    /// clock was corrected, is ignored.
     fn attempted(&mut self, item: Subject, ticket: BackupTicket, now: Timestamp) {
         let status = self.objects.entry(item).or_default();
         if ticket.turn <= now.plus_ms(MINUTE_MS) {
@@ -324,7 +329,7 @@ impl Repository {
         if why.is_some() {
             self.status.done_at.insert(RepositoryTask::Check, Timestamp(0));
         } else if std::mem::take(&mut self.status.broken).keys().any(|it| !self.knows(it)) {
-            // The healed snapshots can be adopted.
+            // Make a listing due, so that the repaired snapshots are added to the catalog.
             self.status.done_at.entry(RepositoryTask::Index).and_modify(|at| *at = Timestamp(0));
         }
     }

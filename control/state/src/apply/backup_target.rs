@@ -18,9 +18,9 @@ use scp_model::{
 use super::{Change, Effect, Verdict, check::coded_bytes_within, time::each};
 use crate::{State, backup_targets::BackupTables};
 
-/// Each target reads all changed data.
+/// Maximum number of backup targets, limited because all changed data is read once for each target.
 const TARGETS_MAX: usize = 16;
-/// Enough for a private key and a CA's chain.
+/// Maximum size of a target's access data: enough for a private key and a CA's chain.
 const ACCESS_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn refuse(obstacle: Option<Message>) -> Verdict {
@@ -95,7 +95,7 @@ impl State {
         self.backups.targets.get_mut(name).ok_or_else(|| message::unknown_target(name).invalid("target"))
     }
 
-    /// The checks of a target that need no test of its location.
+    /// Runs the checks of a target's setup that need no connection to its location.
     pub fn accepts_target(&self, name: &Name, setup: &TargetSetup) -> Result<(), Rejection> {
         refuse(self.backups.lineage.is_rehearsal.then(message::city_is_rehearsal))?;
         settings_are_acceptable(&setup.settings)?;
@@ -153,7 +153,8 @@ impl State {
         Ok(())
     }
 
-    /// A requested run also compares the catalog with the repositories, and retries failed maintenance.
+    /// Requests a backup run. Such a run also compares the catalog with the repositories, and retries failed
+    /// maintenance.
     fn request_backups(&mut self, name: &Name) -> Verdict {
         let now = self.time;
         let target = self.target_mut(name)?;
@@ -169,7 +170,8 @@ impl State {
         Ok(())
     }
 
-    /// The repositories that the city itself has erased or removed stay deleted.
+    /// Requests that the target's deleted files are undeleted. Repositories that the city itself has erased
+    /// or removed stay deleted.
     fn request_revival(&mut self, name: &Name) -> Verdict {
         let is_locked = matches!(self.target_mut(name)?.access.protection, TargetProtection::Locked { .. });
         refuse(
@@ -203,7 +205,8 @@ impl State {
         Ok(())
     }
 
-    /// Called before an object is deleted. Its retention starts now, unless its data is lost.
+    /// Starts the retention period of an object's backups, unless its data is lost. Called before the object
+    /// is deleted.
     pub(super) fn note_deletion(&mut self, subject: Subject) {
         let Some(project) = self.project_of(subject) else { return };
         if subject == Subject::Project(project) {
@@ -220,7 +223,7 @@ impl State {
             .of_project(project)
             .filter(|(key, it)| subject == key.owner() || it.objects.contains_key(&subject));
         let keys: Vec<RepositoryKey> = known.map(|(key, _)| key.clone()).collect();
-        // After the undo of a restore, the earlier deletion still counts.
+        // Skip an object that a restore is undoing, so that its earlier deletion time still counts.
         if keys.is_empty() || self.saved_object(subject).is_none() || self.is_held_by_restore(subject) {
             return;
         }
@@ -275,7 +278,8 @@ impl State {
         Ok(())
     }
 
-    /// After a rebuild no node reaches a target, every catalog may be outdated, and every item needs a new backup.
+    /// Resets the backup status after a rebuild: no node is known to reach a target, every catalog may be
+    /// outdated, and every item needs a new backup.
     pub(super) fn inherit_backups(&mut self, former: &Self) {
         let (own, now) = (self.city.as_ref().map(|it| it.id), self.time);
         if let Some(city) =
@@ -323,7 +327,8 @@ impl BackupTables {
         ancestors.last_mut().expect("the list has this city")
     }
 
-    /// The catalog keeps its times, because the snapshots do.
+    /// Resets future timestamps after a clock correction. Catalog entries keep their times, because the
+    /// snapshots in the repository do too.
     pub(super) fn correct_time(&mut self, to: Timestamp) {
         let back = |at: &mut Timestamp| *at = (*at).min(to);
         each(&mut self.targets, |target| {

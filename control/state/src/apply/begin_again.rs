@@ -28,15 +28,16 @@ use scp_model::{
 use super::{Change, admit_node};
 use crate::{ComputeTables, State, StorageTables, derived};
 
-/// So many changes may have been made after the backup. A server that keeps old disks of VMs refuses what is older than they are.
+/// Number of Raft indexes that a rebuilt city skips, to exceed any index used after the backup. A server that
+/// still has old VM disks refuses epochs lower than theirs.
 pub const INDICES_SKIPPED: u64 = 1 << 40;
 
 const DISK_IS_LOST: &str = "its disk was on a server that is lost";
 
-/// Where a city begins again.
+/// The first node and the new identity of a city that is rebuilt from a backup.
 #[derive(Debug, Clone)]
 pub struct NewBeginning {
-    /// With an authority of its own: whoever has one of the old servers has the key of the old one.
+    /// The city gets a new CA, because anyone who has one of the old servers has the old CA's key.
     pub city: City,
     pub node: NodeId,
     pub public_key: PublicKey,
@@ -45,14 +46,14 @@ pub struct NewBeginning {
 }
 
 impl State {
-    /// The same city with one server, which has nothing of what is in it.
+    /// Returns the same city with one server, which has none of the city's data.
     pub fn begin_again(&self, beginning: &NewBeginning) -> Result<Self, Rejection> {
         let NewBeginning { city, node, public_key, profile, now } = beginning;
         let index = self.index + INDICES_SKIPPED;
         let mut before = self.clone();
         before.time = self.time.max(*now);
         self.nodes.keys().for_each(|node| before.leave_server(*node));
-        // Its events are dropped: `CityBegunAgain` stands for them.
+        // The events of this change are dropped; `CityBegunAgain` replaces them.
         let mut loss = Change::new(&mut before, index, Actor::Local(*node));
         loss.lose_instances();
         loss.cancel_operations();
@@ -76,7 +77,7 @@ impl State {
             ..before
         };
         if state.level >= Level::THIRD {
-            // The earlier entries were on the lost servers.
+            // The earlier audit entries were on the lost servers, so the log is complete only from here on.
             Arc::make_mut(&mut state.audit).complete_after = Some(index);
         }
         state.lose_disks();
@@ -93,7 +94,7 @@ impl State {
         admit_node::enrol(&mut change, *node, *public_key, &NodeProfile { protocol, ..profile.clone() })?;
         change.state.nodes.get_mut(node).expect("the node was just enrolled").profile.protocol =
             profile.protocol;
-        // Nobody is left who would have to remove them first.
+        // No node is left that would have to remove these VMs first.
         let deleted: Vec<VmId> =
             change.state.compute.vms.values().filter(|vm| vm.is_deleting()).map(|vm| vm.id).collect();
         deleted.into_iter().for_each(|vm| change.settle_deletion(vm));
@@ -103,7 +104,7 @@ impl State {
         change.advance_erasures();
         change.event(Subject::City, None, EventKind::CityBegunAgain { backup_of: self.time });
         let events = change.events;
-        // No older server is there that would have to read it.
+        // No older server exists that would have to read the state.
         if let Some(level) = state.level_within_reach(*now) {
             state.rise_to(level);
         }
@@ -116,7 +117,7 @@ impl State {
         let (index, since) = (self.index, self.time);
         let without = |image: &Image| Image { replicas: Default::default(), ..image.clone() };
         self.compute.images = self.compute.images.iter().map(|(id, image)| (*id, without(image))).collect();
-        // Also what nobody had written to: somebody may have, after the backup.
+        // Volumes that were never written to are lost too: they may have been written after the backup.
         let lost = |epoch| VolumeStatus {
             epoch,
             revision: index,
@@ -145,7 +146,7 @@ impl State {
         let status = VmStatus { phase, since, observed_generation: 0, message, failures: 0 };
         let mut vm = Vm { placement: None, status, ..vm.clone() };
         (vm.control.migration, vm.control.cpu) = (None, None);
-        // It would start again from its image.
+        // Stop a VM whose ephemeral disk is lost, or it would restart from its image.
         if self.root_of(vm.id).is_none() {
             Arc::make_mut(&mut vm.spec).power = Power::Stopped;
             vm.generation += 1;

@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{State, feasibility, limits::MESSAGE_BYTES_MAX};
 
-/// Projects with which one image is shared. For more, the image is made public.
+/// Maximum number of projects with which one image is shared. For more, make the image public.
 const MEMBERS_MAX: usize = 128;
-/// SHA-512 in hex.
+/// Length of a SHA-512 digest in hex.
 const CHECKSUM_BYTES_MAX: usize = 128;
 
 impl Effect for RegisterImage {
@@ -35,7 +35,7 @@ impl Effect for RegisterImage {
 
 impl Effect for FillImage {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        // A new volume may still wait for the data of a deleted snapshot.
+        // Also find a snapshot that was deleted, because a new volume may still wait for its data.
         let snapshot = change.state.compute.images.get(&self.id).filter(|it| it.is_in_replicas());
         let image = snapshot.map_or_else(|| change.state.known_image(self.id), Ok)?;
         is_still(image, &self.basis)?;
@@ -89,7 +89,7 @@ fn within(field: &str, value: u64, limit: u64) -> Result<u64, Rejection> {
     if value > limit { Err(invalid(field, format!("is at most {limit}"))) } else { Ok(value) }
 }
 
-/// The caller restores the state after a rejection.
+/// Applies one change to an image. After a rejection the caller must roll the state back.
 fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
     if let ImageChange::Member(project, Some(_)) = change {
         state.known_project(*project)?;
@@ -136,7 +136,8 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
     Ok(())
 }
 
-/// A private image has its project's data class, which may be forbidden where a public one is allowed.
+/// Checks that the image's replicas may stay on their nodes. A private image has its project's data class,
+/// which may be forbidden where a public image is allowed.
 fn replicas_may_stay(state: &State, id: ImageId) -> Verdict {
     let image = state.known_image(id)?;
     let mut nodes = image.replicas.keys().filter_map(|node| state.nodes.get(node));

@@ -36,7 +36,7 @@ use crate::{
     resources::{self, Draft},
 };
 
-/// So many nodes are named of those that have no room.
+/// Maximum number of nodes without capacity that a rejection names.
 const NODES_NAMED_MAX: usize = 5;
 
 impl Effect for ChangeVm {
@@ -55,7 +55,7 @@ impl Effect for ChangeVm {
     }
 }
 
-/// Names.
+/// Renaming.
 impl Change<'_> {
     fn rename_vm(&mut self, id: VmId, name: &Name) -> Verdict {
         let spec = self.state.known_vm(id)?.spec.clone();
@@ -67,7 +67,7 @@ impl Change<'_> {
         self.state.derived.names.remove(&(scope, spec.name.clone()));
         self.state.derived.names.insert((scope, name.clone()), Subject::Vm(id));
         let vm = self.state.compute.vms.get_mut(&id).expect("the VM was found above");
-        // Its node has nothing to do: the generation stays.
+        // The node has nothing to do, so the generation stays the same.
         Arc::make_mut(&mut vm.spec).name = name.clone();
         self.state.rename_holding(Holding::Unit(Unit::Vm(id)), name);
         self.event(Subject::Vm(id), Some(spec.project), EventKind::VmRenamed { name: name.clone() });
@@ -81,7 +81,7 @@ impl Change<'_> {
     }
 }
 
-/// Sizes.
+/// Resizing.
 impl Change<'_> {
     pub(super) fn resize_vm(&mut self, id: VmId, size: &VmSize) -> Verdict {
         let vm = self.state.known_vm(id)?.clone();
@@ -99,7 +99,7 @@ impl Change<'_> {
         self.count_size(&vm, size)?;
         self.set_size(id, size);
         if vm.placement.is_some() {
-            // A disk that is a volume grows at once.
+            // A disk that is a volume grows immediately.
             let disk_mib =
                 if self.state.root_of(id).is_some() { size.resources.disk_mib } else { had.disk_mib };
             let had = Resources { disk_mib, ..had };
@@ -120,7 +120,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// The volume that it boots from is at least so large.
+    /// Grows the VM's root volume to at least `size_mib`.
     fn grow_root(&mut self, vm: &Vm, size_mib: u64) -> Verdict {
         let Some(id) = self.state.root_of(vm.id) else { return Ok(()) };
         let volume = *self.state.spec_of::<Volume>(id).expect("the disk of a VM is a volume");
@@ -134,7 +134,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Its project may have so much, and has it from now on.
+    /// Checks the new size against the project's quota, and charges it.
     fn count_size(&mut self, vm: &Vm, size: &VmSize) -> Verdict {
         let before = self.state.counts(vm);
         let mut spec = (*vm.spec).clone();
@@ -160,7 +160,8 @@ impl Change<'_> {
         self.event(subject, Some(project), EventKind::VmResized { flavor: size.flavor.clone() });
     }
 
-    /// It is about to restart: from now on it has the size that was asked for last, here or elsewhere.
+    /// Switches the VM to its most recently requested size, on this node or another. Called when the VM is
+    /// about to restart.
     pub(super) fn take_up_size(&mut self, id: VmId) {
         if !self.state.compute.sizes.contains_key(&id) {
             return;
@@ -178,7 +179,7 @@ impl Change<'_> {
         }
     }
 
-    /// Its node has promised the new size: the guest is off, and starts with it.
+    /// Applies the size that the node has reserved. The guest is off, and starts with that size.
     fn give_size(&mut self, id: VmId) {
         let vm = self.state.compute.vms.get(&id).expect("a VM that has a size is known").clone();
         let before = self.state.takes(&vm);
@@ -190,24 +191,24 @@ impl Change<'_> {
     }
 }
 
-/// Whether its node has said that the guest is off, and nothing was asked for since.
+/// Whether the VM's node has reported the guest as off, and nothing was requested since.
 pub(super) fn is_off(vm: &Vm) -> bool {
     let is_told = vm.status.observed_generation == vm.generation;
     vm.spec.power == Power::Stopped && vm.status.phase == VmPhase::Stopped && is_told
 }
 
-/// What its own node lacks for the size that was asked for last.
+/// Why the VM's current node cannot take the most recently requested size; `None` if it can.
 fn in_place(state: &State, vm: &Vm) -> Option<Obstacle> {
     let node = state.nodes.get(&vm.node()?)?;
     let (wants, has) = (state.counts(vm), state.takes(vm));
     let room = feasibility::Room::of(state, node);
-    // Nothing more is asked for where the node has promised more than it has.
+    // Check only the resources that grow, so that an overcommitted node does not block the others.
     feasibility::shortage(wants.minus(has), room)?;
     let free = room.free.plus(has);
     feasibility::shortage(wants, feasibility::Room { free, ..room })
 }
 
-/// Whether it could be placed there once it has left its node.
+/// Whether the VM could be placed on `node` after leaving its current node.
 fn may_come_to(state: &State, vm: &Vm, node: NodeId) -> bool {
     let Some(node) = state.nodes.get(&node) else { return false };
     match vm.node() == Some(node.id) {
@@ -216,9 +217,9 @@ fn may_come_to(state: &State, vm: &Vm, node: NodeId) -> bool {
     }
 }
 
-/// What each node lacks for a VM; none: it can be somewhere.
+/// Explains, node by node, why the VM fits nowhere; `None` if some node can take it.
 fn no_room(state: &State, vm: &Vm) -> Option<String> {
-    // A disk that is a file of its server does not leave it.
+    // A disk that is a file on the VM's server cannot leave that server.
     let is_bound = vm.node().filter(|_| state.root_of(vm.id).is_none());
     let mut lacks = Vec::new();
     for node in state.nodes.values().filter(|node| is_bound.is_none_or(|own| own == node.id)) {

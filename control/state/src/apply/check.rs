@@ -22,7 +22,7 @@ pub(super) fn stale(why: impl Into<String>) -> Rejection {
     Rejection::StalePlan { why: why.into() }
 }
 
-/// That a field is not empty and at most so many bytes long.
+/// Checks that a field is not empty and at most `limit` bytes long.
 pub(super) fn bytes_within(field: &str, length: usize, limit: usize) -> Verdict {
     match length {
         0 => Err(invalid(field, "is needed")),
@@ -40,7 +40,7 @@ pub(super) fn coded_bytes_within(field: &str, length: usize, limit: usize) -> Ve
     }
 }
 
-/// That a text is one printable line of at most so many bytes.
+/// Checks that `text` is one printable line of at most `limit` bytes.
 pub(super) fn line_within(field: &str, text: &str, limit: usize) -> Verdict {
     bytes_within(field, text.len(), limit)?;
     match control_character(text) {
@@ -49,7 +49,7 @@ pub(super) fn line_within(field: &str, text: &str, limit: usize) -> Verdict {
     }
 }
 
-/// That there are at most so many.
+/// Checks that `have` does not exceed `limit`.
 pub(super) fn at_most(what: &str, have: usize, limit: usize) -> Verdict {
     if have <= limit {
         return Ok(());
@@ -57,12 +57,12 @@ pub(super) fn at_most(what: &str, have: usize, limit: usize) -> Verdict {
     Err(Rejection::LimitReached { what: what.into(), limit: limit as u64 })
 }
 
-/// That a table has room for one more.
+/// Checks that a table has room for one more entry.
 pub(super) fn room_for(what: &str, have: usize, limit: usize) -> Verdict {
     at_most(what, have + 1, limit)
 }
 
-/// That a size is one that a VM may have.
+/// Checks that a size is valid for a VM.
 pub(super) fn resources_within_bounds(resources: Resources) -> Verdict {
     let parts = [
         ("vcpus", resources.vcpus, RESOURCES_MIN.vcpus, RESOURCES_MAX.vcpus),
@@ -85,7 +85,7 @@ pub(super) struct QuotaRow {
 }
 
 impl QuotaRow {
-    /// Used may be above the limit: a quota may be set below what is in use.
+    /// Usage may be above the limit, because a quota may be set below the current usage.
     pub(super) fn check(self) -> Verdict {
         let Self { resource, limit, used, asked } = self;
         let fits = used.saturating_add(asked) <= limit;
@@ -93,7 +93,8 @@ impl QuotaRow {
     }
 }
 
-/// Why `what` is not put on a node: its data may not be there, or the plan is out of date.
+/// Builds the rejection for placing `what` on a node: either its data may not be there, or the scheduler's
+/// plan is stale.
 pub(super) fn unfit(what: String, node: &Node, obstacle: Obstacle) -> Rejection {
     let node = node.profile.name.clone();
     match obstacle {
@@ -113,7 +114,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes a name that nobody has: the last check, and the first change. One way through the table instead of two.
+    /// Claims an unused name, as both the last check and the first change. This takes one pass through the
+    /// table instead of two.
     pub(super) fn take_name(
         &mut self,
         scope: NameScope,
@@ -140,7 +142,7 @@ impl State {
     }
 }
 
-/// `1 VM`, `2 VMs`.
+/// Formats a count with its noun: `1 VM`, `2 VMs`.
 pub(super) fn counted(count: u64, what: &str) -> String {
     match count {
         1 => format!("1 {what}"),
@@ -148,7 +150,7 @@ pub(super) fn counted(count: u64, what: &str) -> String {
     }
 }
 
-/// A text cut to so many bytes, at a character, with an ellipsis when something is missing.
+/// Truncates `text` to `limit` bytes at a character boundary, adding an ellipsis if anything was cut.
 pub(super) fn clipped(text: &str, limit: usize) -> String {
     const ELLIPSIS: &str = "…";
     if text.len() <= limit {

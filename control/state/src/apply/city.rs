@@ -15,7 +15,7 @@ use super::{
 use crate::limits::{CA_BYTES_MAX, INIT_FLAVORS_MAX};
 
 impl Effect for InitCity {
-    /// All of it or nothing: the state before is a pointer copy, and comes back when a part is refused.
+    /// Creates the city atomically: a cheap copy of the previous state is restored if any part is refused.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         bytes_within("ca_certificate", self.ca_certificate.len(), CA_BYTES_MAX)?;
         bytes_within("ca_key_sealed", self.ca_key_sealed.len(), CA_BYTES_MAX)?;
@@ -60,8 +60,7 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
 }
 
 impl Effect for SetOvercommit {
-    /// May leave a node with more promised than it offers: nothing is taken away, nothing more is put
-    /// there.
+    /// A lower ratio can leave a node over its limit. Its VMs stay, and it gets no new ones.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let Overcommit { vcpus_percent, memory_percent, disk_percent } = self.overcommit;
         let parts = [

@@ -27,14 +27,14 @@ use sha2::{Digest as _, Sha256};
 use super::{Change, Verdict, check::invalid, vm_devices::PortDefaults};
 use crate::{NameScope, State, resources};
 
-/// For each project's own network, the first that is free. Rarely the range of an office, so that its clients are not taken for
-/// guests.
+/// Candidate ranges for a project's own network; the first free one is used. Office networks rarely use these
+/// ranges, so office clients are not mistaken for guests.
 const HOME_RANGES: [&str; 4] = ["10.200.0.0/16", "10.201.0.0/16", "172.29.0.0/16", "192.168.192.0/18"];
 const INDEXED: &str = "the index names what is there";
 
 impl Change<'_> {
-    /// A database, share or application. Its project's own network and security group are its defaults, and are made when
-    /// they are first needed.
+    /// Creates a database, share or application. Its defaults are the project's own network and security
+    /// group, which are created when first needed.
     pub(super) fn create_at_home(&mut self, asked: &CreateResource, project: ProjectId) -> Verdict {
         self.state.known_project(project)?;
         self.whole(|change| {
@@ -75,13 +75,13 @@ pub(super) fn needs_home(spec: &Spec) -> bool {
     }
 }
 
-/// What every VM of a project is connected to unless it asks for something else.
+/// The default network and security group of a project's VMs.
 pub(super) struct Home {
     pub(super) network: ResourceId,
     group: ResourceId,
 }
 
-/// An id that follows from another one.
+/// Derives an id from another one.
 pub fn derived_id(of: uuid::Uuid, what: &str) -> ResourceId {
     let hash: [u8; 32] = Sha256::new().chain_update(what).chain_update(of.as_bytes()).finalize().into();
     ResourceId(
@@ -108,7 +108,7 @@ fn home_range_v4(state: &State) -> IpRange {
     ranges.into_iter().find(is_free).unwrap_or(ranges[0])
 }
 
-/// A range of its own for each project (RFC 4193).
+/// A unique IPv6 range for each project (RFC 4193).
 fn home_range_v6(project: ProjectId) -> IpRange {
     let hash: [u8; 32] =
         Sha256::new().chain_update("range").chain_update(project.0.as_bytes()).finalize().into();
@@ -118,7 +118,8 @@ fn home_range_v6(project: ProjectId) -> IpRange {
 }
 
 impl Change<'_> {
-    /// A VM that never had a port gets one in its project's own network. Nothing of it may keep the VM from running.
+    /// Connects a VM that never had a port to its project's own network. Errors are ignored, because they
+    /// must not keep the VM from running.
     pub(super) fn connect_if_alone(&mut self, id: VmId) {
         let has_lost_port = self.state.compute.vms.get(&id).is_some_and(|vm| vm.control.has_lost_port);
         if self.state.level < Level::RESOURCES || has_lost_port || self.state.ports_of(id).next().is_some() {
@@ -127,7 +128,7 @@ impl Change<'_> {
         let _ = self.whole(|change| change.connect(id, &VmNetwork::default()));
     }
 
-    /// Its disk becomes a volume, and counts as one.
+    /// Turns the VM's disk into a volume, which is then counted as one.
     pub(super) fn make_root(&mut self, id: VmId, replicas: u8) -> Verdict {
         let spec = self.state.known_vm(id)?.spec.clone();
         let size_mib = spec.resources.disk_mib;
@@ -152,7 +153,7 @@ impl Change<'_> {
             return Err(invalid("ports", format!("a VM has at most {}", resources::PORTS_OF_VM_MAX)));
         }
         for (at, new) in ports.iter().enumerate() {
-            // The first card keeps the address that the VM was created with.
+            // The first NIC keeps the address that the VM was created with.
             let (port, mac) = (derived_id(id.0, &format!("port {at}")), (at == 0).then_some(spec.mac));
             self.plug_port(id, new, PortDefaults { id: port, mac, group: own_group })?;
         }
@@ -194,7 +195,7 @@ impl Change<'_> {
         self.make(id, spec.project, &spec.name, Spec::Port(port), Some(vm))
     }
 
-    /// The security group that a VM has for itself, if it asks for one.
+    /// Creates the VM's own security group, if it requests one.
     fn own_group(&mut self, vm: VmId, wanted: &VmNetwork) -> Result<Option<ResourceId>, Rejection> {
         if wanted.allow.is_empty() {
             return Ok(None);
@@ -253,7 +254,7 @@ impl Change<'_> {
         Ok(Home { network, group })
     }
 
-    /// Makes a resource under that name, or with a number behind it where that is taken.
+    /// Creates a resource under that name, with a number appended if the name is taken.
     pub(super) fn make(
         &mut self,
         id: ResourceId,
@@ -266,28 +267,28 @@ impl Change<'_> {
         self.create_resource(CreateResource { id, name, project: Some(project), spec }, made_for)
     }
 
-    /// That name, or the same with a number behind it where it is taken.
+    /// Returns `name`, with a number appended if it is taken.
     pub(super) fn free_name(&self, kind: Kind, project: ProjectId, name: &Name, id: ResourceId) -> Name {
         let scope = NameScope::Resources(kind, Some(project));
         let is_free = |name: &Name| !self.state.derived.names.contains_key(&(scope, name.clone()));
-        // The longest names have no room for a number; then the id is one.
+        // The longest names have no room for a number; the id is then used as the name.
         let numbered = (2..100u32).filter_map(|number| Name::new(format!("{name}-{number}")).ok());
         let by_id = Name::new(id.to_string()).ok();
         let mut names = std::iter::once(name.clone()).chain(numbered).chain(by_id);
         names.find(is_free).unwrap_or_else(|| name.clone())
     }
 
-    /// What was made for a VM alone, and goes with it.
+    /// The resources that were created for this VM alone and are deleted with it.
     pub(super) fn made_for(&self, vm: VmId) -> Vec<ResourceKey> {
         let least = ResourceKey { kind: Kind::ALL[0], id: ResourceId::from_u128(0) };
         let made = self.state.derived.resources.made_for.range((vm, least)..);
         made.take_while(|(of, _)| *of == vm).map(|(_, key)| *key).collect()
     }
 
-    /// A VM is gone: so is what was made for it.
+    /// Removes the resources that were created for a deleted VM.
     pub(super) fn disconnect(&mut self, vm: VmId) {
         let mut made = self.made_for(vm);
-        // Who uses others goes first: kinds are listed after those that they use.
+        // Remove dependent resources first: each kind is declared after the kinds that it uses.
         made.sort_by_key(|key| std::cmp::Reverse(key.kind));
         let (kept, made): (Vec<_>, Vec<_>) = made.into_iter().partition(|key| self.outlives(*key, vm));
         for key in kept {
@@ -313,7 +314,7 @@ impl Change<'_> {
         }
     }
 
-    /// Whether it is a floating address that was taken from the VM, or leads to others too.
+    /// Whether the resource is a floating IP that was detached from the VM, or also leads to other VMs.
     pub(super) fn outlives(&self, key: ResourceKey, vm: VmId) -> bool {
         let floating = self.state.resources.get(&key).and_then(|it| FloatingIp::of(&it.spec));
         let Some(floating) = floating else { return false };
@@ -322,7 +323,7 @@ impl Change<'_> {
         leads_to != BTreeSet::from([Some(vm)])
     }
 
-    /// Nothing that somebody else made refers to it any more.
+    /// Removes the references to this resource from resources that others created.
     pub(super) fn release(&mut self, key: ResourceKey) {
         let users: Vec<Arc<Resource>> = self
             .state
@@ -356,7 +357,7 @@ impl Change<'_> {
         self.end_forwards(key.id);
     }
 
-    /// No floating address forwards to that port any more.
+    /// Removes all floating IP forwards to this port.
     pub(super) fn end_forwards(&mut self, port: ResourceId) {
         let by: Vec<ResourceId> = self.state.forwarded_by(port).map(|(floating, _)| floating.id).collect();
         for id in by {

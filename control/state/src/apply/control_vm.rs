@@ -28,7 +28,7 @@ use crate::{
     resources::{self, Draft},
 };
 
-/// A guest that ignores the request delays a drain for this long.
+/// Maximum shutdown timeout. A guest that ignores the request delays a drain for this long.
 const SHUTDOWN_TIMEOUT_S_MAX: u32 = 24 * 3600;
 
 impl Effect for ControlVm {
@@ -37,7 +37,8 @@ impl Effect for ControlVm {
         if vm.is_deleting() {
             return Err(wrong_state(&vm, "being deleted"));
         }
-        // A locked VM of a rebuilt city is restored with its lock.
+        // Allow a rebuilt city to restore the firmware of a locked VM, because the VM is restored with its
+        // lock.
         let is_recovery = matches!(self.action, VmAction::RestoreFirmware(_)) && vm.placement.is_none();
         if !is_recovery && !matches!(self.action, VmAction::Lock | VmAction::Unlock) {
             change.state.is_unlocked(vm.id)?;
@@ -113,7 +114,7 @@ impl Change<'_> {
         self.event(Subject::Vm(vm.id), Some(vm.spec.project), EventKind::Vm(event));
     }
 
-    /// The guest restarts, which also ends a pause.
+    /// Records a task that restarts the guest. The restart also ends a pause.
     pub(super) fn begin_task(&mut self, id: VmId, task: VmTask) {
         if self.state.level >= Level::THIRD {
             let control = self.control(id);
@@ -121,7 +122,7 @@ impl Change<'_> {
         }
     }
 
-    /// Takes in the status that the VM's node has reported.
+    /// Processes the status that the VM's node has reported.
     pub(super) fn settle_task(&mut self, id: VmId) {
         let (now, level) = (self.now(), self.state.level);
         let vm = self.vm_mut(id);
@@ -193,7 +194,7 @@ impl Change<'_> {
             let why = format!("no server that is up has image {name}; see: scpctl image show {name}");
             return Err(invalid("image", why));
         }
-        // With a new placement, an ephemeral disk is new too.
+        // A new placement also gives the VM a new ephemeral disk.
         self.revoke(vm.id, VmPhase::Pending);
         self.reset_root(vm.id, image)?;
         self.replace_spec(vm, VmSpec { image, has_blank_disk: false, ..(*vm.spec).clone() });

@@ -45,7 +45,7 @@ impl Effect for CreateVm {
 }
 
 trait Create {
-    /// The VM without its attachments.
+    /// Creates the VM without its attachments.
     fn create(&self, change: &mut Change<'_>) -> Verdict;
 }
 
@@ -57,7 +57,7 @@ impl Create for CreateVm {
             return if same(&vm.spec, spec) { Ok(()) } else { Err(Rejection::IdTaken { subject }) };
         }
         if change.state.evictions_of(id).next().is_some() {
-            // A node that is down still holds one of this id.
+            // A node that is down still has a deleted VM with this id, so the id cannot be reused yet.
             return Err(Rejection::IdTaken { subject });
         }
         if change.state.is_id_kept(subject) {
@@ -66,7 +66,8 @@ impl Create for CreateVm {
         spec_is_acceptable(change.state.level, spec)?;
         super::hardware::is_acceptable(change.state, spec, None)?;
         match &self.attachments {
-            // Its volume is in the quota already, and keeps an image that has been deleted since.
+            // The VM's volume already counts in the quota, and retains its image even if that has been
+            // deleted since.
             Some(VmAttachments { disk: VmDisk::Existing(_), .. }) => {
                 let resources = Resources { disk_mib: 0, ..spec.resources };
                 may_exist(change.state, &VmSpec { resources, ..spec.clone() })?;
@@ -101,7 +102,7 @@ impl Create for CreateVm {
     }
 }
 
-/// That its name and hardware address are free, and that its project may have it.
+/// Checks that the VM's name and MAC address are free, and that its project may have it.
 pub(super) fn may_exist(state: &State, spec: &VmSpec) -> Verdict {
     state.name_is_free(NameScope::Vms(spec.project), &spec.name, "vm")?;
     if state.derived.macs.contains_key(&spec.mac) {
@@ -115,8 +116,8 @@ pub(super) fn may_exist(state: &State, spec: &VmSpec) -> Verdict {
     quota_suffices(quota, state.charged_usage(spec.project), spec.resources)
 }
 
-/// Whether a repeated request asks for what was created. What changes later (power, reboots) and what
-/// the API drew at random (the hardware address) does not count.
+/// Whether a repeated request matches the existing VM. Fields that change later (power, reboots) and the MAC
+/// address, which the API drew at random, are ignored.
 fn same(existing: &VmSpec, asked: &VmSpec) -> bool {
     let VmSpec { power, reboots, mac, .. } = *existing;
     VmSpec { power, reboots, mac, ..asked.clone() } == *existing
@@ -134,7 +135,7 @@ fn spec_is_acceptable(level: scp_model::Level, spec: &VmSpec) -> Verdict {
     }
     spec.ssh_keys.iter().try_for_each(|key| line_within("ssh_keys", key, SSH_KEY_BYTES_MAX))?;
     setup_is_acceptable(&spec.setup)?;
-    // Bit 0 of the first byte: a group, not one card. Bit 1: given by us, not by the card's maker.
+    // Bit 0 of the first byte marks a multicast address. Bit 1 marks a locally administered one.
     if spec.mac[0] & 0b11 != 0b10 {
         return Err(invalid("mac", "a VM's hardware address is locally administered and unicast"));
     }
@@ -151,7 +152,7 @@ pub(super) fn setup_is_acceptable(setup: &GuestSetup) -> Verdict {
     setup.root_password_hash.iter().try_for_each(|hash| line_within("root_password", hash, 255))
 }
 
-/// That the image can be seen from the project, and that its disk fits the VM's.
+/// Checks that the project can see the image, and that its disk fits the VM's.
 pub(super) fn image_fits(state: &State, spec: &VmSpec) -> Verdict {
     state.known_project(spec.project)?;
     let image = state.usable_image(spec.image, spec.project)?;

@@ -93,7 +93,7 @@ impl Effect for AssignMember {
             });
             return Ok(());
         }
-        // One more than there may be for as long as one is replaced.
+        // One member above the limit is allowed while a member is being replaced.
         if status.members.len() > usize::from(MEMBERS_MAX) {
             return Err(stale("it has enough members"));
         }
@@ -116,7 +116,8 @@ impl Effect for ReplacePrimary {
         let (database, status) = known(change.state, self.database)?;
         is_current(status, self.basis)?;
         let Some(primary) = status.primary else {
-            // The former one was to stop in order, and does not.
+            // A primary is already being chosen. The only change allowed is from switchover to failover, when
+            // the former primary does not stop.
             if !status.is_planned || self.is_planned {
                 return Err(stale("a primary is being chosen"));
             }
@@ -151,32 +152,32 @@ impl Change<'_> {
         self.event(Subject::Resource(key), project, kind);
     }
 
-    /// Changes who there is. It is another revision afterwards.
+    /// Changes the database's membership, which starts a new revision.
     pub(super) fn database<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut DatabaseStatus) -> T) -> T {
         let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
         status.revision = self.index;
         change(status)
     }
 
-    /// A new database is nowhere yet.
+    /// Registers a new database, which has no members yet.
     pub(super) fn begin_database(&mut self, id: ResourceId) {
         let source = self.state.spec_of::<Database>(id).and_then(|it| it.from.as_ref());
         let is_restoring = source.is_some_and(|it| self.state.is_fetching(it.of));
         self.state.storage.databases.insert(id, DatabaseStatus { is_restoring, ..DatabaseStatus::default() });
     }
 
-    /// Its record goes in a moment, and all that is in it.
+    /// Called just before the database's record, and all its data, is removed.
     pub(super) fn end_database(&mut self, id: ResourceId) {
         let members =
             self.state.storage.databases.get(&id).map(|status| status.members.clone()).unwrap_or_default();
         members.into_keys().for_each(|node| self.take_member_off(id, node));
-        // Nobody can read them any more: the key to them goes with the database.
+        // The backups become unreadable, because their key is deleted with the database.
         let kept = self.state.storage.databases.get(&id).map(|status| status.backup.holders.clone());
         self.backups_held(id, &kept.unwrap_or_default(), &BTreeSet::new());
         self.state.storage.databases.remove(&id);
     }
 
-    /// What was asked for is another thing from now on, and was `before`.
+    /// Handles a change of the database's spec; `before` is the previous spec.
     pub(super) fn change_database(&mut self, id: ResourceId, before: &Database) {
         let now = self.state.spec_of::<Database>(id).expect("a database that changes is known").resources;
         if now != before.resources {
@@ -215,7 +216,7 @@ impl Change<'_> {
         }
     }
 
-    /// It goes as soon as the others have everything without it.
+    /// Marks a member for removal as soon as the others have all data without it.
     fn dismiss(&mut self, id: ResourceId, node: NodeId) {
         self.database(id, |status| {
             status.members.entry(node).and_modify(|member| member.is_leaving = true);
@@ -223,7 +224,8 @@ impl Change<'_> {
         self.let_go(id);
     }
 
-    /// Members that are to leave, and are not needed any more. What was acknowledged is on the primary in any case.
+    /// Removes the leaving members that are no longer needed. This is safe because the primary has every
+    /// acknowledged transaction.
     fn let_go(&mut self, id: ResourceId) {
         let may_be_alone = self.state.spec_of::<Database>(id).is_some_and(Database::may_be_alone);
         let Some(status) = self.state.storage.databases.get(&id).filter(|status| status.primary.is_some())
@@ -249,7 +251,7 @@ impl Change<'_> {
         self.database_event(id, EventKind::MemberUnassigned { node });
     }
 
-    /// The node goes for good, and with it what it had.
+    /// Handles the permanent loss of a node, and of the member's data on it.
     pub(super) fn lose_member(&mut self, id: ResourceId, node: NodeId) {
         let is_primary =
             self.state.storage.databases.get(&id).is_some_and(|status| status.primary == Some(node));
@@ -261,7 +263,7 @@ impl Change<'_> {
         self.choose(id);
     }
 
-    /// Nobody takes writes from now on, until another one is chosen.
+    /// Stops all writes until a new primary is chosen.
     pub(super) fn halt(&mut self, id: ResourceId, is_planned: bool) {
         if self.state.storage.databases.get(&id).is_some_and(DatabaseStatus::is_converting) {
             self.set_upgrade_phase(id, UpgradePhase::Failed(message::upgrade_primary_lost()));
@@ -279,7 +281,7 @@ impl Change<'_> {
         }
     }
 
-    /// What a member says of itself, and of those who follow it.
+    /// Records a member's report about itself and its followers.
     pub(super) fn member_seen(&mut self, node: NodeId, fact: &MemberFact) {
         let (id, now) = (fact.database, self.now());
         let city_level = self.state.level;
@@ -321,7 +323,8 @@ impl Change<'_> {
             }
             MemberRun::Halted(position) if status.primary.is_none() => {
                 member.position = Some(*position);
-                // It has stopped in order, and the others have followed it to its end: now they halt, too.
+                // The former primary has stopped gracefully, and the others have replicated all of its log;
+                // now they halt too.
                 if status.is_planned && is_former {
                     status.revision = self.index;
                 }
@@ -336,7 +339,7 @@ impl Change<'_> {
         self.pass_restart_on(id);
     }
 
-    /// These nodes have backups of it, and no others.
+    /// Records that exactly the nodes in `now` hold backups of the database.
     fn backups_held(&mut self, id: ResourceId, before: &BTreeSet<NodeId>, now: &BTreeSet<NodeId>) {
         let is_known = |node: &&NodeId| self.state.nodes.contains_key(*node);
         let new: Vec<NodeId> = now.difference(before).filter(is_known).copied().collect();
@@ -354,7 +357,7 @@ impl Change<'_> {
         let new = new.filter(|(node, member)| !member.is_leaving && Some(**node) != status.primary);
         let new: Vec<NodeId> = new.map(|(node, _)| *node).collect();
         let away: Vec<NodeId> = status.confirmed().filter(|node| lost.contains(node)).collect();
-        // Somebody has to have what the primary has, unless its owner wants to go on without.
+        // Some replica has to have the primary's data, unless the owner allows continuing without one.
         let is_enough = status.confirmed().count() > away.len() || may_be_alone;
         for node in new {
             self.confirm(id, node, true);
@@ -378,18 +381,20 @@ impl Change<'_> {
         );
     }
 
-    /// Chooses a primary, if all who may be the only one to have something have said how far they are.
+    /// Chooses a new primary, but only after every member that might hold the only copy of a transaction has
+    /// reported its log position.
     fn choose(&mut self, id: ResourceId) {
         let Some(node) = successor(self.state, id) else { return };
         let (term, since) = (Epoch(self.index), self.now());
         self.database(id, |status| {
             let reached = status.members.get(&node).and_then(|member| member.position);
             for (other, member) in &mut status.members {
-                // Who is as far has everything too, and its word counts from the first transaction on.
+                // A member at the same log position has all the data too, so it is confirmed immediately.
                 let is_as_far = member.position == reached || scp_mutant::on("laggard-confirmed");
                 member.is_confirmed = *other != node && is_as_far;
                 member.position = None;
-                // It is needed more than anybody who was to stay.
+                // The new primary no longer leaves, because it is needed more than any member that was to
+                // stay.
                 member.is_leaving &= *other != node;
             }
             (status.primary, status.former, status.is_planned) = (Some(node), None, false);
@@ -429,7 +434,7 @@ fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
     furthest.map(|(node, _)| node)
 }
 
-/// A database that would lose what was acknowledged with a node.
+/// A database that would lose acknowledged transactions if `node` were lost.
 pub(super) fn only_member_on(state: &State, node: NodeId) -> Option<&Resource> {
     let mut databases = state.units_on(node).filter_map(|unit| match unit {
         Unit::Member(database) => Some(database),

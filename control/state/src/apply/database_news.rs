@@ -9,11 +9,11 @@ use scp_model::{
 use super::{check::clipped, database::known};
 use crate::{State, limits::MESSAGE_BYTES_MAX};
 
-/// Backups go on all the time; how far they are is told so often.
+/// Interval at which the progress of a database's continuous backups is reported.
 const BACKUP_NEWS_MS: u64 = 5 * 60 * 1000;
 
 impl State {
-    /// Whether the city does not know yet what a member says, and it matters.
+    /// Whether a member's report contains something relevant that the city does not know yet.
     pub fn is_news(&self, node: NodeId, fact: &MemberFact) -> bool {
         let Some((database, status)) = known(self, fact.database).ok() else { return false };
         let Some(member) = status.members.get(&node).filter(|_| !status.is_dormant) else { return false };
@@ -53,7 +53,8 @@ impl State {
     }
 }
 
-/// A primary sends an empty report until it has archived once. The earlier report stays valid until then.
+/// Whether a primary's backup status has content. It is empty until the primary has archived its log once,
+/// and the earlier status stays valid until then.
 pub(super) fn is_backup_reported(backup: &Backup, city_level: Level) -> bool {
     city_level < Level::THIRD || *backup != Backup::default()
 }

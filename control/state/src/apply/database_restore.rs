@@ -18,11 +18,12 @@ use scp_model::{
 use super::{Change, Verdict, database::known};
 use crate::State;
 
-/// A runner may still write files for a moment after its operation has ended.
+/// How long an operation's runner may still write files after the operation has ended.
 const RUNNER_STOPS_WITHIN_MS: u64 = 10_000;
 
 impl State {
-    /// Whether files that an operation has fetched are still needed. None: no known operation has fetched them.
+    /// Whether files that an operation has fetched are still needed; `None` if no known operation has fetched
+    /// them.
     pub fn needs_fetched(&self, files: ResourceId, now: Timestamp) -> Option<bool> {
         let operation = self.operations.all().find(|it| it.fetched.contains(&files))?;
         Some(match self.started_from(files).filter(|(_, status)| !status.is_lost()) {
@@ -92,7 +93,8 @@ impl Change<'_> {
             }
         })?;
         self.database(id, |status| (status.is_restoring, status.backup.holders) = (true, holders));
-        // No setting has changed. A change that is based on the former spec is refused for its `restored_at`.
+        // Keep the generation, because no setting has changed. A change based on the former spec is still
+        // refused, because its `restored_at` differs.
         let restored = self.state.resources.get_mut(&key).expect("the database was found above");
         Arc::make_mut(restored).generation = resource.generation;
         Ok(())

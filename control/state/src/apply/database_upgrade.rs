@@ -20,15 +20,15 @@ use scp_model::{
 use super::{Change, Effect, Verdict, database::known};
 use crate::State;
 
-/// How long a rehearsed upgrade waits for members that do not run.
+/// How long an upgrade that has passed its rehearsal waits for all members to run.
 const READY_MS_MAX: u64 = 10 * 60_000;
 const FORMER_VERSIONS_MAX: usize = 100;
 
-/// What is due for an upgrade.
+/// The next step of an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UpgradeStep {
     Enter(UpgradePhase),
-    /// With the end of the former version's backups.
+    /// Holds the time at which the former version's backups end.
     Commit(Timestamp),
 }
 
@@ -93,7 +93,7 @@ fn check_target(database: &Database, to: &str) -> Verdict {
     Err(why.invalid("to"))
 }
 
-/// The version from before the last upgrade, and its backups.
+/// Returns the version from before the last upgrade, and the backup period from which a revert restores it.
 fn way_back(database: &Database, now: Timestamp) -> Result<(String, Period), scp_model::Rejection> {
     let is_earlier =
         |version| database.engine.recipe(version).is_some_and(|it| it.suite < database.recipe().suite);
@@ -180,7 +180,7 @@ impl Change<'_> {
         if status.backup.full_at == Timestamp(0) {
             return Err(message::upgrade_needs_backup(&name).invalid(field));
         }
-        // An upgrade is done only when the database takes writes.
+        // Refuse to start unless the database accepts writes, because the upgrade could not finish otherwise.
         if !self.state.takes_writes(id) && reverts_to.is_none() {
             return Err(message::upgrade_needs_writes(&name).invalid(field));
         }

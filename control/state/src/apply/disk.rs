@@ -26,7 +26,7 @@ use crate::{
     limits::{DISK_NAME_BYTES_MAX, DISKS_OF_NODE_MAX, MESSAGE_BYTES_MAX},
 };
 
-/// The server has no directory for a disk that the city counts on.
+/// The fault recorded for a disk that the state lists, but for which its server has no directory.
 const UNKNOWN_THERE: &str = "its server does not know it any more";
 
 impl Effect for AddDisk {
@@ -111,7 +111,7 @@ fn databases_lost_with(state: &State, node: NodeId, disk: DiskId) -> Vec<&Resour
         .collect()
 }
 
-/// Whether there is another copy that can be resynced, or a place for one.
+/// Whether another replica exists that can be resynced, or a place for one.
 fn can_be_copied(state: &State, id: ResourceId) -> bool {
     let Some((volume, status)) = state.spec_of::<Volume>(id).zip(state.storage.volumes.get(&id)) else {
         return false;
@@ -131,7 +131,7 @@ fn clip(seen: &DiskSeen) -> DiskSeen {
     }
 }
 
-/// What a node says of all disks that were added to it.
+/// Records a node's report about all its added disks.
 pub(super) fn disks_seen(change: &mut Change<'_>, node: NodeId, found: &BTreeMap<DiskId, DiskSeen>) {
     let known: Vec<(DiskId, Disk)> =
         change.state.disks_on(node).map(|(id, disk)| (id, disk.clone())).collect();

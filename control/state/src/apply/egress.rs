@@ -7,7 +7,8 @@ use super::{
     check::{at_most, invalid},
 };
 
-/// Each one is a rule on every server that has a guest of the project.
+/// Maximum number of egress allowances, limited because each is a firewall rule on every server that has a
+/// guest of the project.
 const ALLOWANCES_MAX: usize = 100;
 
 impl Effect for ChangeEgress {

@@ -21,9 +21,9 @@ use scp_model::{
 use super::{Change, Effect, Verdict, check::stale};
 use crate::{State, approvals::unamended, audit::created, vaults::fetched_id};
 
-/// Beyond this number, the oldest certificate can no longer be fetched.
+/// Maximum number of erasure records. Beyond it, the oldest certificate can no longer be fetched.
 const ERASURES_MAX: usize = 10_000;
-/// Of each list in a record, which has to fit a snapshot's frame.
+/// Maximum length of each list in a record, which has to fit in a snapshot's frame.
 const LISTED_MAX: usize = 10_000;
 const FOLDERS_MAX: usize = 100;
 
@@ -65,7 +65,8 @@ impl Effect for EraseProject {
     }
 }
 
-/// The id of a database, and that of the files from a vault which it started from.
+/// The database's id, plus the id of the backup files that it was restored from if they were fetched from a
+/// vault.
 fn with_fetched(database: &Resource) -> impl Iterator<Item = ResourceId> + use<> {
     let source = Database::of(&database.spec).and_then(|it| it.from.as_ref()).map(|from| from.of);
     std::iter::once(database.id).chain(source.filter(|of| *of == fetched_id(database.id)))
@@ -87,7 +88,7 @@ impl Effect for ConfirmFolderErasure {
         if erasure.folders.len() < FOLDERS_MAX {
             erasure.folders.insert(folder, now);
         }
-        // Without volumes, the schedule leaves nothing behind.
+        // Clear the schedule's volumes first, so that deleting it lists no backups as left behind.
         change.respec(key, Spec::BackupSchedule(BackupSchedule { volumes: Default::default(), ..schedule }));
         change.drop_resource(key);
         Ok(())
@@ -95,7 +96,7 @@ impl Effect for ConfirmFolderErasure {
 }
 
 impl State {
-    /// Whether its erasure has started, and the project still exists.
+    /// Whether the project's erasure has started, and the project still exists.
     pub fn is_being_erased(&self, project: ProjectId) -> bool {
         self.residency.erasures.get(&project).is_some_and(|it| it.removed_at.is_none())
     }
@@ -122,7 +123,7 @@ impl State {
         }
     }
 
-    /// That a command leaves erased projects alone.
+    /// Checks that a command does not touch an erased project.
     pub(super) fn respects_erasures(&self, actor: Actor, command: &Command) -> Verdict {
         if self.residency.erasures.is_empty() {
             return Ok(());
@@ -138,7 +139,8 @@ impl State {
             Command::CreateProject(_) => return Err(Rejection::IdTaken { subject }),
             _ if !self.is_being_erased(project) => true,
             Command::EraseProject(_) | Command::RecordAttempt(_) => true,
-            // The way on when a folder is lost, and the approval for it.
+            // Allow deleting a backup schedule, and approving that, so that an erasure can finish when its
+            // backup folder is lost.
             Command::DeleteResource(delete) => delete.key.kind == Kind::BackupSchedule,
             Command::RequestApproval(_) | Command::DecideApproval(_) => true,
             _ => matches!(actor, Actor::Node(_) | Actor::Leader(_)) && created(command).is_none(),
@@ -155,7 +157,7 @@ impl State {
 }
 
 impl Change<'_> {
-    /// After every command: continues the erasures that waited for something that is gone now.
+    /// Runs after every command, and continues the erasures that waited for something that is now gone.
     pub(super) fn advance_erasures(&mut self) {
         if self.state.residency.erasures.is_empty() {
             return;
@@ -172,7 +174,7 @@ impl Change<'_> {
         }
     }
 
-    /// Deletes all that can be deleted now.
+    /// Deletes everything of the project that can be deleted now.
     pub(super) fn advance_erasure(&mut self, project: ProjectId) {
         for id in self.state.vms_of(project).map(|vm| vm.id).collect::<Vec<VmId>>() {
             let vm = self.state.compute.vms.get_mut(&id).expect("the VM was listed above");
@@ -200,19 +202,21 @@ impl Change<'_> {
         }
     }
 
-    /// Users first: kinds are listed after those that they use.
+    /// Deletes the project's resources of the kinds that are due, dependent resources first: each kind is
+    /// declared after the kinds that it uses.
     pub(super) fn drop_all(&mut self, project: ProjectId, is_due: impl Fn(Kind) -> bool) {
         let own = self.state.resources.values().filter(|it| it.project == Some(project));
         let keys: Vec<ResourceKey> = own.map(|it| it.key()).filter(|key| is_due(key.kind)).collect();
         for key in keys.into_iter().rev() {
-            // A part goes with its owner.
+            // A part may already have been dropped with its owner.
             if self.state.resources.contains_key(&key) {
                 self.drop_resource(key);
             }
         }
     }
 
-    /// The data of an image stays for as long as another project's disk reads from it.
+    /// Deletes the project's images and keypairs. An image's data stays for as long as another project's disk
+    /// reads from it.
     fn drop_images_and_keypairs(&mut self, project: ProjectId) {
         let images = self.state.compute.images.values().filter(|it| it.project == project && !it.is_deleted);
         for id in images.map(|it| it.id).collect::<Vec<_>>() {

@@ -12,10 +12,11 @@ use super::{Change, Verdict, change_vm::is_off};
 use crate::derived;
 
 impl Change<'_> {
-    /// The VM is about to be placed: nothing of it is on any node.
+    /// Gives a VM that still has a local disk file a new root volume instead. Called when the VM is about to
+    /// be placed, and has no data on any node.
     pub(super) fn begin_disk(&mut self, id: VmId) {
         if self.state.compute.file_disks.contains(&id) {
-            // When the project may have no more volumes, it goes on as it did.
+            // If the project's volume quota is exhausted, the VM keeps using a local disk file.
             let _ = self.whole(|change| {
                 change.state.compute.file_disks.remove(&id);
                 change.make_root(id, REPLICAS)
@@ -23,7 +24,8 @@ impl Change<'_> {
         }
     }
 
-    /// The VM is about to start where it was.
+    /// Converts a stopped VM's local disk file into a volume, keeping its data. Called when the VM is about
+    /// to start on its previous node.
     pub(super) fn keep_disk(&mut self, id: VmId) {
         let vm = self
             .state
@@ -39,7 +41,7 @@ impl Change<'_> {
 
     fn make_volume_of_file(&mut self, id: VmId, at: Placement) -> Verdict {
         let vm = self.state.known_vm(id)?.clone();
-        // What it takes of its node, and of the images there, is its volume's from now on.
+        // From now on, the VM's disk space and image use on its node are charged to its volume.
         let had = self.state.takes(&vm);
         derived::unseat(self.state, Unit::Vm(id), at.node);
         self.state.compute.file_disks.remove(&id);

@@ -20,7 +20,8 @@ use super::{Change, Verdict, check::unfit, root_volume_id};
 use crate::{State, derived, feasibility};
 
 impl State {
-    /// A VM that is on a node would use the head.
+    /// Checks that the volume's VM is not placed, because the VM would use the volume's head during the
+    /// restore.
     fn has_no_placed_vm(&self, volume: &Resource) -> Verdict {
         let vm = self.spec_of::<Volume>(volume.id).and_then(|it| self.compute.vms.get(&it.vm?));
         match vm.filter(|vm| vm.placement.is_some()) {
@@ -29,7 +30,8 @@ impl State {
         }
     }
 
-    /// The fill, if this head is the current one.
+    /// Returns the restore in progress on the volume. Refused as stale unless `head` is the epoch of the
+    /// volume's current head.
     fn fill_at(&self, id: ResourceId, head: Epoch) -> Result<Fill, Rejection> {
         let status = self.storage.volumes.get(&id).filter(|it| it.head.is_some() && it.epoch == head);
         status.and_then(|it| it.fill).ok_or_else(|| message::fill_head_replaced().stale())
@@ -42,7 +44,8 @@ impl State {
 }
 
 impl Change<'_> {
-    /// Reserves the volume that this command has created, by itself or with a VM.
+    /// Reserves a volume that this command has created, alone or with a VM, for the operation to write a
+    /// backup into.
     pub(super) fn reserve_for_fill(&mut self, operation: OperationId, created: Subject) -> Verdict {
         let id = match created {
             Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => id,
@@ -51,12 +54,13 @@ impl Change<'_> {
         };
         let volume = self.state.known_resource(ResourceKey { kind: Kind::Volume, id })?;
         self.state.has_no_placed_vm(&volume)?;
-        // A VM can also be given an existing volume with that id.
+        // The volume may not be new, because a VM can also be given an existing volume with that id. Never
+        // overwrite its data.
         if self.state.storage.volumes[&id].contents != Contents::Untouched {
             return Err(message::volume_not_lost(&volume.name).invalid("volume"));
         }
         if self.state.is_reverting(id) {
-            // The backup takes the place of the snapshot that the volume names.
+            // The volume was to start from a snapshot, but the backup provides its contents instead.
             self.begin_anew(id);
         }
         self.set_fill(id, Some(Fill { operation, is_new: true, node: None, source: None, cursor: 0 }));
@@ -78,7 +82,7 @@ impl Change<'_> {
             }
             FillStep::Advance { head, cursor } => {
                 let fill = Fill { cursor, ..self.state.fill_at(id, head)? };
-                // The revision stays, because the head needs no new order.
+                // Do not start a new revision, because the head's configuration is unchanged.
                 self.state.storage.volumes.get_mut(&id).expect("the volume was found above").fill =
                     Some(fill);
                 return Ok(());
@@ -131,14 +135,14 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Also replaces the head.
+    /// Sets or clears the restore in progress on a volume, and replaces the volume's head.
     fn set_fill(&mut self, id: ResourceId, fill: Option<Fill>) {
         self.status(id, |status| status.fill = fill);
         derived::settle_replicas(self.state, id);
         self.end_server(id);
     }
 
-    /// Does nothing unless the volume is being filled.
+    /// Abandons the restore in progress on a volume, if there is one, and discards what it has written.
     pub(super) fn abandon_fill(&mut self, id: ResourceId) {
         if self.state.fill_of(id).is_some() {
             self.begin_anew(id);
@@ -153,7 +157,7 @@ impl Change<'_> {
         }
     }
 
-    /// Ends the heads of these fills until a runner begins again.
+    /// Stops the volume heads of the matching restores, until a runner starts a new attempt.
     pub(super) fn pause_fills(&mut self, is_meant: impl Fn(&Fill) -> bool) {
         for (id, fill) in self.state.fills_where(is_meant) {
             self.set_fill(id, Some(Fill { node: None, ..fill }));

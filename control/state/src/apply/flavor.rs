@@ -41,7 +41,7 @@ fn is_as_asked(flavor: &Flavor, asked: &CreateFlavor) -> bool {
 }
 
 impl Effect for DeleteFlavor {
-    /// Always free: VMs have copies of what it says.
+    /// Always allowed: VMs have copies of the flavor's values.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Flavor(self.id);
         let Some(flavor) = change.state.compute.flavors.remove(&self.id) else {

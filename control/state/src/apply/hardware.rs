@@ -27,7 +27,8 @@ use super::{
 };
 use crate::{State, derived, feasibility};
 
-/// `before` is the image that is in the drive already.
+/// Checks a VM's hardware settings. `before` is the image that is already in the CD drive, and is not checked
+/// again.
 pub(super) fn is_acceptable(state: &State, spec: &VmSpec, before: Option<ImageId>) -> Verdict {
     let hardware = spec.hardware;
     if hardware.has_secure_boot && hardware.firmware != Some(Firmware::Uefi) {
@@ -81,7 +82,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// The VM keeps its node, so a new CD's data has to be allowed there.
+    /// Checks that a newly inserted CD image may be stored on the VM's node, because the VM stays there.
     fn may_read_cd(&self, vm: &Vm, hardware: Hardware) -> Verdict {
         let node = vm.node().and_then(|node| self.state.nodes.get(&node));
         let inserted = hardware.cd_drive.image().filter(|_| hardware.cd_drive != vm.spec.hardware.cd_drive);
@@ -111,7 +112,8 @@ impl Change<'_> {
         *vm.control.stores.get_mut(kind) = FirmwareStore { serial, is_encrypted, ..Default::default() };
     }
 
-    /// The new serials make the VM's node replace its files at the next start. The caller restores the state after a rejection.
+    /// Replaces the VM's UEFI variables and TPM state. They get new serials, so that the node replaces its
+    /// files at the next start. After a rejection the caller must roll the state back.
     pub(super) fn restore_stores(&mut self, vm: &Vm, stores: &FirmwareStores) -> Verdict {
         let is_off =
             vm.spec.power == Power::Stopped && matches!(vm.status.phase, VmPhase::Bound | VmPhase::Stopped);

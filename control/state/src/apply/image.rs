@@ -18,7 +18,7 @@ use super::{
 use crate::{NameScope, State, derived, feasibility, limits::IMAGES_MAX};
 
 impl Effect for CreateImage {
-    /// The node that proposes it has the bytes, whole and checked.
+    /// The proposing node has the complete, verified data.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         insert(self, change)?;
         if let Some(origin) = &self.origin {
@@ -121,14 +121,14 @@ pub(super) fn sizes_are_possible(content: &ImageContent) -> Verdict {
 }
 
 impl Effect for DeleteImage {
-    /// Its copies are no longer wanted anywhere; each node drops its own.
+    /// No replica of the image is wanted any more; each node drops its own.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Image(self.id);
         change.state.known_image(self.id)?;
         if let Some(users) = change.state.derived.image_users.get(&self.id) {
             return Err(Rejection::InUse { subject, by: counted(*users, "VM") });
         }
-        // One that is being flattened keeps the deleted image until it has its data.
+        // A volume that is being flattened retains the deleted image until it has copied the data.
         let keeps_reading = |it: &Volume| it.flattening == Flattening::Off;
         let is_obstacle = |it: &&Resource| {
             !it.is_trashed()
@@ -192,7 +192,7 @@ impl Change<'_> {
         }
     }
 
-    /// Its copies are no longer wanted anywhere.
+    /// Forgets the image, so that none of its replicas is wanted any more.
     pub(super) fn forget_image(&mut self, id: ImageId) {
         let Some(image) = self.state.compute.images.remove(&id) else { return };
         let copies: Vec<NodeId> = image.replicas.keys().copied().collect();

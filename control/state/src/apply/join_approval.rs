@@ -15,9 +15,10 @@ use scp_model::{
 use super::{Change, Effect, Verdict, admit_node, check::invalid};
 use crate::State;
 
-/// A request, and then its approval, keep the token valid for this long: administrators are not at their desk within the hour.
+/// A join request, and then its approval, extend the token's validity by this much, because administrators
+/// may not respond within an hour.
 const VALIDITY_MS: u64 = 24 * 3600 * 1000;
-/// A new city reaches its release's level within seconds of its founding.
+/// Maximum age at which a city counts as new. It reaches its release's level within seconds of its founding.
 pub(super) const NEW_CITY_AGE_MS_MAX: u64 = 10 * 60 * 1000;
 
 impl State {
@@ -40,7 +41,7 @@ impl State {
         let is_new = |created_at| now.since_ms(created_at) < NEW_CITY_AGE_MS_MAX;
         let Some(city) = self.city.as_mut().filter(|city| is_new(city.created_at)) else { return };
         city.requires_join_approval = Some(true);
-        // So far there is only the founder's token.
+        // The only token so far is the founder's, so mark it as an administrator's.
         let trusted = |token: &JoinToken| JoinToken { is_from_administrator: true, ..token.clone() };
         self.join_tokens = self.join_tokens.iter().map(|(id, token)| (*id, trusted(token))).collect();
     }
@@ -59,7 +60,7 @@ pub(super) fn is_administrator(change: &Change<'_>) -> bool {
         }
 }
 
-/// Refuses a server that lacks its approval. A member has everything already.
+/// Refuses a server that lacks its approval. An existing member needs none.
 pub(super) fn check(state: &State, token: &JoinToken, key: &PublicKey) -> Verdict {
     match &token.applicant {
         Some(applicant) if applicant.public_key != *key => Err(Rejection::TokenUsed),
@@ -88,7 +89,7 @@ impl Effect for RequestJoin {
         if token.applicant.is_some() {
             return Ok(());
         }
-        // Nobody is asked to approve a server that would be refused afterwards.
+        // Do not request approval for a server that would be refused afterwards.
         admit_node::key_is_of(admission.node, &admission.public_key)?;
         admit_node::profile_is_acceptable(change.state, admission.node, &admission.profile)?;
 

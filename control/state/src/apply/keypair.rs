@@ -32,7 +32,7 @@ impl Effect for CreateKeypair {
         let room = room_for("keypairs", change.state.tenancy.keypairs.len(), KEYPAIRS_MAX)
             .and_then(|()| QuotaRow { resource: QuotaResource::Keypairs, limit, used, asked: 1 }.check());
         if room.is_err() {
-            // Of two reasons the name is the better one to hear.
+            // If both checks fail, the name conflict is the more useful error.
             change.state.name_is_free(scope, &self.name, "keypair")?;
         }
         room?;
@@ -54,7 +54,7 @@ impl Effect for CreateKeypair {
 }
 
 impl Effect for DeleteKeypair {
-    /// Always free: VMs have copies of the key.
+    /// Always allowed: VMs have copies of the key.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Keypair(self.id);
         let Some(keypair) = change.state.tenancy.keypairs.remove(&self.id) else {

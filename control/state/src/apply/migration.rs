@@ -67,7 +67,8 @@ impl Change<'_> {
             since: self.now(),
             earlier_failures: state.failed_migrations(vm, self.now()),
         };
-        // The node removes what it has under earlier epochs before it prepares anything.
+        // The eviction is not needed any more, because the node removes the VM's remains from earlier epochs
+        // before it prepares the migration.
         self.drop_eviction(to, Unit::Vm(vm.id));
         self.state.begin_holding(Holding::Unit(Unit::Vm(vm.id)), to);
         let allocated = self.state.derived.allocated.get_mut(&to).expect("a node has its sum");
@@ -91,7 +92,8 @@ impl Change<'_> {
         }
     }
 
-    /// Ends the VM's migration, if one is in progress. Before the hand-over, the destination is to remove its arrival.
+    /// Fails the VM's migration, if one is in progress. Before the hand-over, the destination must then
+    /// remove the VM that it has prepared.
     pub(super) fn fail_migration(&mut self, id: VmId, why: &str) {
         let Some(vm) = self.state.compute.vms.get(&id).cloned() else { return };
         let Some(migration) = vm.control.migration.as_deref().filter(|it| it.is_in_progress()) else {
@@ -111,7 +113,7 @@ impl Change<'_> {
         arriving.into_iter().for_each(|vm| self.fail_migration(vm, "the destination was removed"));
     }
 
-    /// Runs after every command.
+    /// Fails the migrations that can no longer be handed over. Runs after every command.
     pub(super) fn settle_migrations(&mut self) {
         let state = &*self.state;
         let broken = state.migrations().filter_map(|(vm, it)| Some((vm.id, broken_premise(state, vm, it)?)));
@@ -129,7 +131,8 @@ impl Change<'_> {
             MigrationReport::Ready if node == migration.to && !is_copying => {
                 self.set_migration_phase(id, MigrationPhase::Copying);
             }
-            // An earlier report of the same batch may have broken a premise.
+            // Check the hand-over again, because an earlier report of the same batch may have made it
+            // impossible.
             MigrationReport::HandOver { closed }
                 if node == migration.from
                     && is_copying
@@ -150,7 +153,7 @@ impl Change<'_> {
         let left = self.vm_mut(vm.id).placement.replace(arrived).expect("a VM that is migrated is placed");
         self.set_migration_phase(vm.id, MigrationPhase::Resuming);
         self.evict_inert(vm.id, from, left.epoch, takes);
-        // Its capacity was allocated when the migration began.
+        // The VM's capacity was allocated when the migration began.
         derived::unseat(self.state, Unit::Vm(vm.id), from);
         derived::seat(self.state, Unit::Vm(vm.id), to);
         for volume in self.volume_ids(vm.id) {
@@ -171,7 +174,7 @@ impl Change<'_> {
         self.vm_event(vm, VmEvent::Migrated { from, to: self.node_name(to) });
     }
 
-    /// What the node that owns a VM says about its guest.
+    /// Records the owning node's report about a VM's guest.
     pub(super) fn guest_seen(&mut self, node: NodeId, id: VmId, epoch: Epoch, cpu: Option<&GuestCpu>) {
         if self.state.grant(Unit::Vm(id), node) == Some(epoch) {
             self.vm_mut(id).control.cpu = cpu.cloned().map(Box::new);
@@ -198,7 +201,8 @@ impl Change<'_> {
 /// Why a migration cannot be handed over any more.
 fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<String> {
     let (from, to) = state.nodes.get(&migration.from).zip(state.nodes.get(&migration.to))?;
-    // The waiting heads have the migration's epoch: replicas refuse them once a later head was granted.
+    // The destination's waiting heads have the migration's epoch, so replicas refuse them if a later head has
+    // been granted.
     let has_same_head = |volume: ResourceId| {
         let is_older = |head: Epoch| head < migration.epoch || scp_mutant::on("later-head-overlooked");
         state.grant(Unit::Head(volume), from.id).is_some_and(is_older)
@@ -215,7 +219,7 @@ fn broken_premise(state: &State, vm: &Vm, migration: &Migration) -> Option<Strin
     if !state.volumes_of(vm.id).all(|(volume, _)| has_same_head(volume.id)) {
         return Some("a volume was reopened".into());
     }
-    // Its capacity is reserved.
+    // Check the destination with zero resources, because the VM's capacity is already reserved there.
     let rival = || state.group_on(vm.spec.project, vm.spec.anti_affinity.as_ref()?, to.id).next();
     let obstacle = feasibility::obstacle(state, vm, Resources::default(), to, Room::of(state, to), rival)?;
     Some(format!("{} {obstacle}", to.profile.name))

@@ -122,19 +122,20 @@ use crate::{
     invariants, limits,
 };
 
-/// What applying one command gave.
+/// The result of applying one command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Applied {
     pub answer: Answer,
-    /// Also appended to [`State::events`].
+    /// The command's events, which are also appended to [`State::events`].
     pub events: Vec<Event>,
-    /// What the audit log keeps of it; none for a repeated request and for routine work of servers.
+    /// The audit log's record of the command; `None` for a repeated request and for the servers' routine
+    /// work.
     pub audit: Option<Box<Audited>>,
 }
 
 type Verdict = Result<(), Rejection>;
 
-/// A command's effect: first every check, then every change.
+/// How a command changes the state. An implementation makes all of its checks before its first change.
 trait Effect {
     fn apply(&self, change: &mut Change<'_>) -> Verdict;
 }
@@ -158,7 +159,7 @@ impl<'a> Change<'a> {
         self.state.time
     }
 
-    /// All of it or nothing: the state before is a pointer copy, and comes back when a part is refused.
+    /// Runs `steps` atomically: a cheap copy of the previous state is restored if any step is refused.
     fn whole<T>(&mut self, steps: impl FnOnce(&mut Self) -> Result<T, Rejection>) -> Result<T, Rejection> {
         let (before, events) = (self.state.clone(), self.events.len());
         let made = steps(self);
@@ -193,7 +194,7 @@ impl State {
         self.apply_logged(index, proposal, &payload)
     }
 
-    /// The same where the proposal was read from `payload`, as the log holds it.
+    /// Applies a proposal that was decoded from `payload`, the bytes in the log.
     pub fn apply_logged(&mut self, index: u64, proposal: &Proposal, payload: &[u8]) -> Applied {
         assert!(index > self.index, "index {index} is applied after {}", self.index);
         self.index = index;
@@ -278,15 +279,15 @@ impl State {
     }
 }
 
-/// Of two requests with one key the first is carried out, whichever nodes they came to. The API looks, too, but cannot see
-/// what is in progress.
+/// Refuses the second of two requests with the same idempotency key, whichever nodes received them. The API
+/// checks this too, but cannot see requests in flight.
 fn is_one_of_its_key(state: &State, proposal: &Proposal) -> Verdict {
     let is_second =
         state.level >= Level::RESOURCES && state.requests.has_another_of_its_key(&proposal.request);
     if is_second { Err(Rejection::KeyReused) } else { Ok(()) }
 }
 
-/// Which file is in charge. Every command has an arm; there is no other place to add one.
+/// Dispatches a command to its implementation. Every command has an arm here, and nowhere else.
 fn effect(command: &Command) -> &dyn Effect {
     macro_rules! arms {
         (inline: $($inline:ident)*; boxed: $($boxed:ident)*) => {

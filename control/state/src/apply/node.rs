@@ -9,7 +9,7 @@ use super::{Change, Effect, Verdict, admit_node};
 use crate::level;
 
 impl Effect for UpdateNode {
-    /// Told by the leader as such, it is also the proposal to raise the city's level: see [`level`].
+    /// When the leader proposes it in that role, this command also raises the city's level; see [`level`].
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         admit_node::set_profile(change, self.node, &self.profile)?;
         if level::is_raise(change.actor, self)
@@ -42,7 +42,7 @@ impl Effect for SetNodeSchedulable {
 impl Effect for DrainNode {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let node = change.state.known_node(self.node)?;
-        // A restart does not interrupt a full drain.
+        // A drain for a restart does not replace a full drain that is in progress.
         if node.draining && (self.keeps_data || !node.keeps_data) {
             return Ok(());
         }

@@ -152,7 +152,8 @@ impl State {
 impl Change<'_> {
     fn start_operation(&mut self, id: OperationId, work: Work, runner: NodeId) -> Verdict {
         let operations = &self.state.operations;
-        // A workflow's id follows from its request, and its sealed parameters cannot be compared.
+        // Treat a known id as a repeat: a workflow's id is derived from its request, and its sealed
+        // parameters cannot be compared.
         if matches!(work, Work::Workflow(_)) && operations.get(id).is_some() {
             return Ok(());
         }
@@ -244,7 +245,8 @@ impl Change<'_> {
         }
     }
 
-    /// Cancels the unpublished restores that copy a project into a new one, which its erasure would not reach.
+    /// Cancels the unpublished restores that copy this project into a new one, because the erasure would not
+    /// reach the copy.
     pub(super) fn cancel_copies_of(&mut self, project: ProjectId) {
         let source = Subject::Project(project);
         for (_, it) in self.state.operations.running.clone() {
@@ -270,7 +272,7 @@ impl Change<'_> {
             self.abandon_fills_of(operation.id);
             self.end_maintenance(&mut operation);
             operation.ended_at = Some(self.now());
-            // Those of a failed operation tell what it has left.
+            // Keep the checkpoints of a failed operation: they show what it left behind.
             operation.checkpoints.retain(|_, _| operation.phase != OperationPhase::Succeeded);
             if let Work::Workflow(work) = &mut operation.work {
                 work.parameters.clear();
@@ -287,7 +289,8 @@ impl Change<'_> {
         self.state.operations.store(operation);
     }
 
-    /// Deletes the operation's objects, the newest first. An object that somebody uses or has protected stays in its list.
+    /// Deletes the operation's objects, newest first. An object that is in use or protected stays in the
+    /// operation's list.
     pub(super) fn undo(&mut self, operation: &mut Operation) {
         let is_import = operation.work.is_project_import();
         operation.undone.extend(operation.created.iter().filter(|_| is_import));
@@ -304,7 +307,7 @@ impl Change<'_> {
                 operation.created.insert(0, subject);
             }
         }
-        // An older object may have referred to a newer one.
+        // Try once more, because an older object may have blocked the deletion of a newer one.
         operation.created.retain(|it| !self.delete_created(*it));
         for (database, user) in std::mem::take(&mut operation.database_users) {
             self.remove_database_user(database, &user);
@@ -329,7 +332,7 @@ impl Change<'_> {
         matches!(deleted, Ok(()) | Err(Rejection::NotFound { .. }))
     }
 
-    /// A user that an application has been bound with meanwhile stays.
+    /// Removes a database user, unless an application has been bound with it meanwhile.
     fn remove_database_user(&mut self, id: ResourceId, user: &str) -> Option<()> {
         let mut bindings = self.state.apps().flat_map(|app| app.spec.template.databases.values());
         let is_unused = bindings.all(|it| it.database != id || it.user.as_str() != user);

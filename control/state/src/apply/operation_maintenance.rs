@@ -9,7 +9,8 @@ use scp_model::{
 use super::{Change, Effect, Verdict};
 
 impl Change<'_> {
-    /// Records a fenced command before it is applied.
+    /// Records the maintenance that an operation's command is about to start, so that it can be ended if the
+    /// operation fails.
     pub(super) fn note_maintenance(&self, operation: &mut Operation, command: &Command) {
         match command {
             Command::DrainNode(it) => {
@@ -40,7 +41,8 @@ impl Change<'_> {
             let _ = self.cancel_upgrade_of(operation);
         }
         let Some(before) = drained else { return };
-        // Otherwise the drain has ended, or somebody has made it a full one.
+        // If `keeps_data` is clear, the drain has ended or was turned into a full drain, so leave the node
+        // alone.
         let Some(node) = self.state.nodes.get(&before.node).filter(|it| it.keeps_data) else { return };
         if operation.is_published && !node.is_up() {
             operation.drained = Some(before);
@@ -51,7 +53,8 @@ impl Change<'_> {
         uncordon.apply(self).and_then(|()| before.apply(self)).expect("the node was found above");
     }
 
-    /// Refused during a conversion from which no replica can take over.
+    /// Cancels the database upgrade that the operation has started. Refused during a conversion from which no
+    /// replica can take over.
     pub(super) fn cancel_upgrade_of(&mut self, operation: &Operation) -> Verdict {
         let is_running = |id: &ResourceId| {
             self.state.storage.databases.get(id).is_some_and(|it| it.upgrade_in_progress().is_some())

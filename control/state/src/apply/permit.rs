@@ -20,7 +20,7 @@ pub(super) fn permit(change: &Change<'_>, command: &Command) -> Verdict {
         (Actor::User(..) | Actor::Program { .. }, Speaker::Node(_) | Speaker::Owner | Speaker::Stranger) => {
             Ok(())
         }
-        // Whoever joins is not a member yet; the token speaks for it.
+        // A joining node is not a member yet; its token authorises it.
         (Actor::Node(_) | Actor::Leader(_) | Actor::Local(_), Speaker::Stranger) => Ok(()),
         (Actor::Node(actor), Speaker::Only(node) | Speaker::Node(node)) => {
             member(change, actor)?;
@@ -48,15 +48,15 @@ fn forbidden(why: String) -> Rejection {
     Rejection::Forbidden { why }
 }
 
-/// Who may say something.
+/// Who may propose a command.
 enum Speaker {
-    /// This node and nobody for it.
+    /// Only this node itself.
     Only(NodeId),
-    /// This node, or whoever the API, the leader or root on a member let ask.
+    /// This node, or any caller that the API, the leader or root on a member has authorised.
     Node(NodeId),
-    /// Whoever the API, the leader or root on a member let ask; no node of its own accord.
+    /// Any caller that the API, the leader or root on a member has authorised; no node on its own behalf.
     Owner,
-    /// Someone who is not a member yet.
+    /// A node that is not a member yet.
     Stranger,
 }
 

@@ -13,9 +13,9 @@ use scp_model::{
 use super::Change;
 use crate::{NameScope, State, derived};
 
-/// For all units.
+/// Placement logic common to all units.
 impl Change<'_> {
-    /// The unit is on the node from now on.
+    /// Records that the unit is placed on the node.
     pub(super) fn settle_on(&mut self, unit: Unit, node: NodeId, takes: Resources) {
         derived::seat(self.state, unit, node);
         self.state.begin_holding(Holding::Unit(unit), node);
@@ -23,7 +23,8 @@ impl Change<'_> {
         *allocated = allocated.plus(takes);
     }
 
-    /// The unit is not the node's any more: it is to remove it. What it takes there is taken until then.
+    /// Ends the unit's placement, and requires the node to remove it. Its resources stay allocated until
+    /// then.
     pub(super) fn evict(&mut self, unit: Unit, node: NodeId, epoch: Epoch, takes: Resources) {
         derived::unseat(self.state, unit, node);
         if scp_mutant::on("eviction-not-left") {
@@ -35,7 +36,7 @@ impl Change<'_> {
         self.leave_eviction(Eviction { unit, node, epoch, takes, disk: None, since, is_inert: false });
     }
 
-    /// The node is to remove an instance that a live migration has left there.
+    /// Requires the node to remove a VM that a live migration has left there, and that cannot run.
     pub(super) fn evict_inert(&mut self, vm: VmId, node: NodeId, epoch: Epoch, takes: Resources) {
         let (unit, since) = (Unit::Vm(vm), self.now());
         self.leave_eviction(Eviction { unit, node, epoch, takes, disk: None, since, is_inert: true });
@@ -46,7 +47,7 @@ impl Change<'_> {
         self.state.evictions.insert((eviction.node, eviction.unit), eviction);
     }
 
-    /// Nothing of the unit is on the node any more.
+    /// Drops the eviction once nothing of the unit remains on the node.
     pub(super) fn drop_eviction(&mut self, node: NodeId, unit: Unit) {
         let Some(eviction) = self.state.evictions.remove(&(node, unit)) else { return };
         self.state.derived.evictions_of.remove(&(unit, node));
@@ -56,7 +57,7 @@ impl Change<'_> {
         derived::promise_on(self.state, (node, eviction.disk), eviction.takes.disk_mib, 0);
     }
 
-    /// What waited for a node to remove the unit goes on.
+    /// Continues whatever waited for a node to remove the unit.
     pub(super) fn settle(&mut self, unit: Unit) {
         match unit {
             Unit::Vm(vm) => self.settle_deletion(vm),
@@ -67,10 +68,11 @@ impl Change<'_> {
 }
 
 impl Change<'_> {
-    /// The VM is the node's from now on, and its volumes are opened there; this command's index is the epoch.
+    /// Places the VM on the node, and opens its volumes there. This command's index is the epoch.
     pub(super) fn grant(&mut self, id: VmId, node: NodeId) {
         if self.state.evictions.get(&(node, Unit::Vm(id))).is_some_and(|eviction| eviction.is_inert) {
-            // The node removes what it has under earlier epochs before it starts anything.
+            // The eviction is not needed any more, because the node removes the VM's remains from earlier
+            // epochs before it starts the VM.
             self.drop_eviction(node, Unit::Vm(id));
         }
         self.connect_if_alone(id);
@@ -99,7 +101,7 @@ impl Change<'_> {
         vm.control.cpu = None;
         let waited = derived::wait_of(vm);
         let placement = vm.placement.take();
-        // The next node starts over: what the last one saw is of no meaning there.
+        // The next node starts over: the previous node's observations do not apply there.
         vm.status = VmStatus { phase, since, observed_generation: 0, message: None, failures: 0 };
         let (waits, vm) = (derived::wait_of(vm), vm.clone());
         if let Some(waited) = waited {
@@ -110,22 +112,22 @@ impl Change<'_> {
         }
         let Placement { node, epoch, since: _ } = placement?;
         let takes = self.state.takes(&vm);
-        // Wherever it is placed next, it has the size that was asked for last.
+        // At its next placement, the VM gets the most recently requested size.
         self.state.compute.sizes.remove(&id);
         self.evict(Unit::Vm(id), node, epoch, takes);
         self.settle_volumes(id);
         placement
     }
 
-    /// The VM is pending again.
+    /// Makes the VM pending again.
     pub(super) fn evacuate(&mut self, id: VmId) {
         let Some(Placement { node, epoch, since: _ }) = self.revoke(id, VmPhase::Pending) else { return };
         let project = self.state.compute.vms.get(&id).map(|vm| vm.spec.project);
         self.event(Subject::Vm(id), project, EventKind::VmEvacuated { node, epoch });
     }
 
-    /// A VM that is being deleted is gone when no node that is up still has to remove it. Orders to
-    /// nodes that are down stay, for when they come back.
+    /// Completes a VM's deletion once no node that is up still has to remove it. Evictions on nodes that are
+    /// down remain for their return.
     pub(super) fn settle_deletion(&mut self, id: VmId) {
         let Some(vm) = self.state.compute.vms.get(&id) else { return };
         if !vm.is_deleting() || self.state.holdout(id).is_some() {
@@ -141,7 +143,7 @@ impl Change<'_> {
         images.for_each(|image| self.release_image(image));
     }
 
-    /// What a node saw of its VM.
+    /// Records a node's observation of its VM.
     pub(super) fn observe(&mut self, id: VmId, seen: VmStatus) {
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM that is observed is known");
         let from = vm.status.phase;
@@ -156,7 +158,7 @@ impl Change<'_> {
     }
 }
 
-/// The record goes, and with it its name, its address and what it took of the quota.
+/// Removes the VM's record, and releases its name, its address and its quota.
 fn forget(state: &mut State, id: VmId, counts: Resources) {
     let vm = state.compute.vms.remove(&id).expect("a VM whose deletion is settled is known");
     state.compute.nesting.remove(&Subject::Vm(id));

@@ -51,7 +51,7 @@ impl Effect for CreateProject {
 }
 
 impl Effect for SetQuota {
-    /// May be below what is in use: nothing is taken away, nothing more is given.
+    /// The quota may be below current usage: nothing is removed, but nothing more is granted.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let before = change.state.known_project(self.project)?.quota;
         let quota = self.quota.of(before);
@@ -68,7 +68,7 @@ impl Effect for SetQuota {
 }
 
 impl Effect for DeleteProject {
-    /// Only an empty project goes; roles in it and its trash go with it.
+    /// Only an empty project can be deleted. Its roles and its trash are deleted with it.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Project(self.id);
         let project = change.state.known_project(self.id)?;
@@ -103,7 +103,8 @@ fn contents(state: &State, project: ProjectId) -> Option<String> {
     (!empty).then(|| format!("its {}", [parts.to_vec(), connected].concat().join(", ")))
 }
 
-/// Networks, routers and groups without anybody in them, and schedules of backups, go with their project; who uses others first.
+/// Deletes the project's unused networks, routers and security groups, and its backup schedules. Dependent
+/// resources are deleted first.
 fn drop_frame(change: &mut Change<'_>, project: ProjectId) {
     let networks = [Kind::Router, Kind::Network, Kind::SecurityGroup];
     for kind in networks.into_iter().chain([Kind::BackupSchedule, Kind::Certificate, Kind::ServerGroup]) {

@@ -16,11 +16,11 @@ use scp_model::{
 use super::{Change, Effect, Verdict, check::coded_bytes_within};
 use crate::State;
 
-/// A login by password may try each provider.
+/// Maximum number of identity providers, limited because a password login may try each of them.
 const PROVIDERS_MAX: usize = 8;
-/// A request for approval must hold all settings.
+/// Size limit of a provider's settings, which must all fit in an approval request.
 const SETTINGS_BYTES_MAX: usize = 15 << 10;
-/// Of a provider's CAs with its secret, and of an account with its groups.
+/// Size limit of a provider's CAs with its secret, and of an account with its groups.
 const RECORD_BYTES_MAX: usize = 32 << 10;
 
 impl Effect for ChangeLogins {
@@ -69,7 +69,7 @@ fn set_provider(change: &mut Change<'_>, name: &Name, provider: &Provider) -> Ve
     if provider.version == 0 && change.state.providers().count() >= PROVIDERS_MAX {
         return Err(message::too_many_providers(PROVIDERS_MAX).limit_reached());
     }
-    // Another issuer has other people.
+    // A different issuer has different users.
     let is_replaced = change.state.provider(name).is_some_and(|it| it.issuer() != provider.issuer());
     let city = change.state.city.as_mut().ok_or(Rejection::NotInitialised)?;
     city.providers.insert(name.clone(), Arc::new(Provider { version: change.index, ..provider.clone() }));

@@ -10,24 +10,27 @@ use scp_model::{
 use super::{Change, Verdict, time::each};
 use crate::{State, derived};
 
-/// Enough for a quorum and for the default number of replicas.
+/// Maximum number of servers that a recovery waits for: enough for a quorum and for the default number of
+/// replicas.
 const SERVERS_NEEDED_MAX: usize = 3;
 
 impl State {
-    /// Makes a state that was read from a target that of a rehearsal. Nothing reverses this.
+    /// Turns a state that was read from a target into the state of a rehearsal. This cannot be reversed.
     pub fn expect_rehearsal(&mut self) {
         Arc::make_mut(&mut self.backups.lineage).is_rehearsal = true;
         each(&mut self.backups.targets, |target| target.settings.is_paused = true);
     }
 
-    /// After [`Self::expect_recovery`]: the snapshots that reached a target after this time are never adopted.
+    /// Call after [`Self::expect_recovery`]. Snapshots that reached a target after `until` are never added to
+    /// the catalog.
     pub fn distrust_backups_after(&mut self, until: Timestamp) {
         if let Some(city) = Arc::make_mut(&mut self.backups.lineage).ancestors.last_mut() {
             city.trusted_until = Some(until);
         }
     }
 
-    /// Records what a rebuild erases. A state from [`Self::without_projects`] has recorded it already.
+    /// Records which volumes and databases were never written, before a rebuild erases that information. A
+    /// state from [`Self::without_projects`] has recorded it already.
     pub(super) fn note_loss(&mut self, former: &Self) {
         if former.backups.targets.is_empty() {
             return;
@@ -49,14 +52,14 @@ impl State {
         lineage.servers_ready.clear();
     }
 
-    /// A repeated recovery does not wait for the backoff of a failed listing.
+    /// Retries the listings, so that a repeated recovery does not wait for the backoff of a failed one.
     pub(super) fn retry_listings(&mut self) {
         each(&mut self.backups.repositories, |it| drop(it.status.failures.remove(&RepositoryTask::Index)));
     }
 }
 
 impl Change<'_> {
-    /// Does nothing unless the volume or database is lost.
+    /// Restarts a volume or database with empty contents. Does nothing unless it is lost.
     pub(super) fn restart_empty(&mut self, key: ResourceKey) -> Verdict {
         let (project, since) = (self.state.known_resource(key)?.project, self.now());
         if !self.state.is_store_lost(key) {

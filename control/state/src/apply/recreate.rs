@@ -37,7 +37,8 @@ impl State {
         effect(command).apply(&mut Change::new(self, index, actor))
     }
 
-    /// The state without the objects of proofs and of unpublished restores. Nobody uses those, so they must raise no warning.
+    /// A copy of the state without the objects of test restores and unpublished restores. Those are not in
+    /// use, so they must raise no warning.
     pub fn without_restores(&self) -> Self {
         let mut state = self.clone();
         for operation in self.operations.running.values().filter(|it| it.work.recreates() && !it.is_published)
@@ -56,7 +57,7 @@ impl State {
 }
 
 impl Change<'_> {
-    /// Must run inside [`Self::whole`].
+    /// Applies a command that recreates an object from a backup. Must run inside [`Self::whole`].
     pub(super) fn recreate(
         &mut self,
         amend: &Amend,
@@ -78,7 +79,8 @@ impl Change<'_> {
         let Some((class, project)) = restoration.class.zip(self.state.project_of(subject)) else {
             return Ok(());
         };
-        // Without a class of its own, the object has its project's most sensitive one.
+        // Without a class of its own, the object gets its project's most sensitive class. A refusal therefore
+        // matters only if that class is too low.
         let is_covered = class <= self.state.class_of_project(project);
         let declared = SetDataClass { subject, class: Some(class) }.apply(self);
         if is_covered { Ok(()) } else { declared }
@@ -171,7 +173,7 @@ impl Change<'_> {
         restored::keep_addresses(&mut created.spec, spec);
         self.replace_resource(created);
         if key.kind == Kind::Database {
-            // With a generation and no members, it counts as lost.
+            // A database with a generation and no members counts as lost, so it waits to be restored.
             self.database(key.id, |status| status.generation = 1);
         }
         Ok(())
@@ -215,7 +217,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// A further disk or a port that is in use elsewhere stays there.
+    /// Attaches a restored VM's devices. An additional disk or a port that is in use elsewhere stays there.
     fn attach_restored(
         &mut self,
         create: &CreateVm,
@@ -224,7 +226,7 @@ impl Change<'_> {
     ) -> Verdict {
         let (id, root) = (create.id, control.root.map(|id| ResourceKey { kind: Kind::Volume, id }));
         for key in root.iter().chain(&control.devices).copied() {
-            // A volume that is being filled refuses ordinary changes.
+            // A volume that is being restored refuses ordinary changes, so it is attached directly below.
             let is_new = key.kind == Kind::Volume && self.state.restorer_of(Subject::Resource(key)).is_some();
             if !is_new {
                 self.reattach(create.spec.project, key, |spec| attached_to(id, spec));
@@ -246,7 +248,7 @@ impl Change<'_> {
             let Ok(part) = self.state.known_resource(*key) else { continue };
             self.replace_resource(Resource { made_for: Some(id), ..Resource::clone(&part) });
         }
-        // Otherwise it would get a port in the project's own network.
+        // Otherwise the VM would get a port in the project's own network.
         let has_no_port = self.state.ports_of(id).next().is_none();
         if let Some(own) = self.state.compute.vms.get_mut(&id).map(|it| &mut it.control) {
             let disks = control.devices.iter().filter(|it| it.kind == Kind::Volume);
@@ -256,8 +258,9 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Before an operation is published. The time for which it has held a VM or an application does not count as a wait, and makes
-    /// no cron job due. The change also wakes the scheduler.
+    /// Releases the VMs and applications that an operation has held back; called before it is published. The
+    /// time that they were held does not count as waiting, and makes no cron job due. The change also wakes
+    /// the scheduler.
     pub(super) fn release_held(&mut self, operation: &Operation) {
         let now = self.now();
         for subject in operation.created.iter().copied() {
@@ -272,7 +275,8 @@ impl Change<'_> {
                     status.cron_handled.values_mut().for_each(|at| *at = now);
                     status.releases.values_mut().for_each(|it| it.waiting_since = now);
                 }
-                // The new revision gives a share its server, and a primary the order to admit clients.
+                // Start a new revision, so that a share gets its server and a database's primary admits
+                // clients.
                 Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => self.status(id, |_| ()),
                 Subject::Resource(ResourceKey { kind: Kind::Database, id }) => self.database(id, |_| ()),
                 _ => {}

@@ -8,9 +8,9 @@ use super::{Change, Effect, Verdict, check::counted, database::only_member_on, v
 use crate::{Hold, NameScope, State, derived};
 
 impl Effect for RemoveNode {
-    /// With `force`, for a node that is down: what was placed on it is pending again, and nothing is
-    /// left to wait for. Its key is no longer a member's, so the mesh lets it in no more; what it may
-    /// still run is fenced by its epochs.
+    /// With `force`, for a node that is down, its workloads become pending again and nothing is waited for.
+    /// Its key no longer belongs to a member, so the mesh refuses it; anything that it may still run is
+    /// fenced by epochs.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let node = change.state.known_node(self.node)?;
         if change.state.nodes.len() == 1 {
@@ -45,7 +45,7 @@ impl Effect for RemoveNode {
         change.purge_only_copies_on(self.node);
         change.end_share_servers_on(self.node);
         change.pause_fills(|fill| fill.node == Some(self.node));
-        // VMs first: their volumes' heads go with them.
+        // Handle VMs first: their volumes' heads go with them.
         let placed: Vec<Unit> = change.state.units_on(self.node).collect();
         for unit in placed {
             match unit {
@@ -57,7 +57,7 @@ impl Effect for RemoveNode {
             }
         }
         let evicted: Vec<Unit> = change.state.evictions_on(self.node).map(|eviction| eviction.unit).collect();
-        // Nothing waits for a node that is down, so nothing is settled by this.
+        // Dropping these evictions unblocks nothing, because nothing waits for a node that is down.
         evicted.into_iter().for_each(|unit| change.drop_eviction(self.node, unit));
         drop_replicas(change.state, self.node);
         let left: Vec<Holding> = change.state.holdings_on(self.node).map(|(holding, _)| holding).collect();
@@ -73,8 +73,8 @@ impl Effect for RemoveNode {
     }
 }
 
-/// That the city loses nothing with the node: no VM is there, or still to be removed from there, and no
-/// image has its only copy there.
+/// Checks that the city loses nothing with the node: no VM is placed there or still has to be removed from
+/// there, and no image has its only replica there.
 fn nothing_depends_on(state: &State, node: &Node) -> Verdict {
     let by = match state.hold(node.id) {
         None => return Ok(()),

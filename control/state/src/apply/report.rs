@@ -115,7 +115,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
     }
 }
 
-/// Which instance a report is about.
+/// Identifies the instance that a report is about.
 #[derive(Clone, Copy)]
 struct Instance {
     node: NodeId,
@@ -124,7 +124,7 @@ struct Instance {
 }
 
 impl Instance {
-    /// The VM, when this instance is the one that the state grants.
+    /// Returns the VM if the report is about its current placement.
     fn granted<'a>(self, change: &'a Change<'_>) -> Option<&'a Vm> {
         let vm = change.state.compute.vms.get(&self.vm)?;
         let own = |placement: &scp_model::sandbox::Placement| {
@@ -138,7 +138,7 @@ impl Instance {
 fn vm_seen(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
     let seen_phase = seen.phase;
     match seen_phase {
-        // Not for a node to say: pending is without a node, and what is to go is an eviction.
+        // A node cannot report these phases: a pending VM has no node, and a VM that must go is an eviction.
         VmPhase::Pending => {}
         VmPhase::Deleting => deletion_delayed(change, instance, seen),
         VmPhase::Bound
@@ -154,7 +154,7 @@ fn vm_seen(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
     }
 }
 
-/// A node that could not yet remove a VM that is being deleted says why.
+/// Records why a node could not yet remove a VM that is being deleted.
 fn deletion_delayed(change: &mut Change<'_>, instance: Instance, seen: VmStatus) {
     let Some(eviction) = change.state.evictions.get(&(instance.node, Unit::Vm(instance.vm))) else { return };
     let current = eviction.epoch == instance.epoch;
@@ -187,7 +187,7 @@ fn unit_gone(change: &mut Change<'_>, node: NodeId, unit: Unit, epoch: Epoch) {
     change.settle(unit);
 }
 
-/// The guest switched itself off. Unless its policy starts it again, that is what is wanted from now on.
+/// Handles a guest that powered itself off. Unless its policy restarts it, stopped becomes the desired state.
 fn vm_shutdown(change: &mut Change<'_>, instance: Instance) {
     let Some(vm) = instance.granted(change) else { return };
     let respected = match vm.spec.restart {
@@ -212,7 +212,8 @@ fn image_mut<'a>(change: &'a mut Change<'_>, image: ImageId) -> &'a mut Image {
     change.state.compute.images.get_mut(&image).expect("the image was found before it is changed")
 }
 
-/// Also from a node that was not assigned one: it fetched the image for a VM, and is a source now.
+/// Records that a node has an image. Also accepted without an assigned replica: the node fetched the image
+/// for a VM, and can now serve it to others.
 fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     let Some(known) = change.state.compute.images.get(&image) else { return };
     if known.pending.is_some() || known.replicas.get(&node) == Some(&ReplicaStatus::Held) {
@@ -228,7 +229,8 @@ fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     change.event(Subject::Image(image), project, EventKind::ImageReplicated { node });
 }
 
-/// A copy that is only assigned was never there; it stays assigned.
+/// Records that a node no longer has an image. A replica that is only assigned was never on the node, so it
+/// stays assigned.
 fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     let known = change.state.compute.images.get(&image);
     let status = known.and_then(|known| known.replicas.get(&node));
@@ -243,7 +245,8 @@ fn image_gone(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     change.event(Subject::Image(image), project, EventKind::ImageReplicaGone { node });
 }
 
-/// Only of an assigned copy; a VM that waits for its image says so itself.
+/// Records a failed fetch of an assigned image replica. Other failures are ignored, because a VM that waits
+/// for its image reports that itself.
 fn image_failed(change: &mut Change<'_>, node: NodeId, image: ImageId, message: &str) {
     let Some(known) = change.state.compute.images.get(&image) else { return };
     let message = clipped(message, MESSAGE_BYTES_MAX);

@@ -61,7 +61,7 @@ fn rules_are_acceptable(rules: &DataRules) -> Verdict {
     }
 }
 
-/// That whatever declares a class of its own finds it in the project's.
+/// Checks that every class that an object declares is among the project's classes.
 fn classes_suffice(state: &State, project: ProjectId, rules: &DataRules) -> Verdict {
     for (image, origin) in &state.compute.origins {
         let subject = Subject::Image(*image);
@@ -141,7 +141,7 @@ impl Effect for SetLegalBasis {
     }
 }
 
-/// Of what can declare a class.
+/// The project of a subject that can declare a class.
 fn project_of(state: &State, subject: Subject) -> Option<ProjectId> {
     match subject {
         Subject::Vm(_) => state.project_of(subject),
@@ -170,7 +170,8 @@ fn misplaced(state: &State, broken: &[Misplaced]) -> Rejection {
 }
 
 impl State {
-    /// What is where it may not be: by the rules in force, and with those that wait until data has moved.
+    /// The misplaced holdings: first under the rules in force, then including the rules that wait for data to
+    /// move.
     fn misplaced_by(&self, now: Timestamp) -> [Vec<Misplaced>; 2] {
         let mut in_force = self.clone();
         let waiting = self.residency.projects.iter().filter(|(_, residency)| residency.next.is_some());
@@ -180,7 +181,7 @@ impl State {
         [in_force.misplaced(now), self.misplaced(now)]
     }
 
-    /// What people call something: `vm shop`. Its id, when it is gone.
+    /// The subject's display name, such as `vm shop`, or its id if it no longer exists.
     pub fn title(&self, subject: Subject) -> String {
         self.name_of(subject).map_or_else(
             || subject.to_string(),
@@ -188,7 +189,7 @@ impl State {
         )
     }
 
-    /// `copy of volume shop on n3 (clause 1: …)`.
+    /// Describes a misplaced holding: `copy of volume shop on n3 (clause 1: …)`.
     pub fn describe(&self, it: &Misplaced) -> String {
         let node = self.nodes.get(&it.node).map_or_else(String::new, |node| node.profile.name.to_string());
         let name = self.residency.holdings.get(&(it.node, it.holding)).map(|held| held.name.to_string());

@@ -38,7 +38,7 @@ impl Effect for CreateResource {
                 there.name == self.name && there.project == self.project && asked.as_ref() == Ok(&there.spec);
             return if same { Ok(()) } else { Err(Rejection::IdTaken { subject: Subject::Resource(key) }) };
         }
-        // Its VM would count differently from then on.
+        // Refuse a root volume, because it would change how its VM counts against the quota.
         if matches!(&self.spec, Spec::Volume(volume) if volume.is_root) {
             return Err(invalid("is_root", "the disk that a VM boots from is made with the VM"));
         }
@@ -84,7 +84,7 @@ impl Effect for ChangeResource {
         if let Some((asked, old)) = volumes.filter(|(asked, old)| asked.is_reverted_from(old))
             && let Some(snapshot) = asked.image.filter(|id| change.state.has_snapshot(self.id, *id))
         {
-            // The replicas stay, and so does the image under them.
+            // The replicas are kept, so they also keep their base image.
             return change.whole(|change| {
                 apply(change, Spec::Volume(Volume { image: old.image, reverts: old.reverts, ..*asked }))?;
                 change.begin_revert(&before, snapshot)
@@ -111,7 +111,7 @@ impl Effect for DeleteResource {
 }
 
 impl Effect for SetResourceQuota {
-    /// May be below what is in use: nothing is taken away, nothing more is given.
+    /// The quota may be below current usage: nothing is removed, but nothing more is granted.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let Self { project, kind, limit } = *self;
         change.state.known_project(project)?;
@@ -126,7 +126,8 @@ impl Effect for SetResourceQuota {
     }
 }
 
-/// What keeps a resource from being deleted. Parts of it are no obstacle: they go with it.
+/// Names a resource or VM that uses this resource and so blocks its deletion. The resource's own parts do not
+/// count, because they are deleted with it.
 fn user_of(state: &State, resource: &Resource) -> Option<String> {
     // A security group may refer to itself.
     let is_itself = |user: &Resource| user.key() == resource.key() && state.level >= scp_model::Level::THIRD;
@@ -135,7 +136,7 @@ fn user_of(state: &State, resource: &Resource) -> Option<String> {
     by.or_else(|| resources::held_by(state, resource))
 }
 
-/// Whether it has no meaning without what it uses.
+/// Whether the resource is meaningless without the resource that it uses.
 fn is_part(user: &Resource) -> bool {
     matches!(user.spec, Spec::Subnet(_))
 }
@@ -154,7 +155,7 @@ impl State {
         self.is_unprotected(subject)
     }
 
-    /// That a project may have one more of a kind, under this name.
+    /// Checks that a project may have one more resource of this kind, under this name.
     pub(super) fn may_add(&self, kind: Kind, project: Option<ProjectId>, name: &Name) -> Verdict {
         if let Some(project) = project {
             let temporary = self.proof_objects(project).filter(|it| it.kind() == kind.word()).count() as u64;
@@ -220,7 +221,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// It has another spec from now on, which was checked.
+    /// Replaces the resource's spec with one that has already been checked.
     pub(super) fn respec(&mut self, key: ResourceKey, spec: Spec) {
         let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec)).copied();
         let class = before
@@ -274,7 +275,7 @@ impl Change<'_> {
         before.images().for_each(|image| self.release_image(image));
     }
 
-    /// Under a name that is free.
+    /// Renames a resource. The name must be free.
     pub(super) fn rename_resource(&mut self, key: ResourceKey, name: Name) {
         let resource = self.state.resources.get_mut(&key).expect("a resource that is renamed is known");
         let resource = Arc::make_mut(resource);
@@ -297,7 +298,8 @@ impl Change<'_> {
         self.state.resources.get(&key).and_then(|resource| device_of(&resource.spec))
     }
 
-    /// VMs whose guests are to get a device, or lose one, while they run. A guest that is off gets it with its next start.
+    /// Refreshes the VMs whose running guests gain or lose a device. A guest that is off gets the change at
+    /// its next start.
     fn refresh_guests(&mut self, before: Option<Device>, now: Option<Device>) {
         if before == now {
             return;
@@ -317,7 +319,7 @@ impl Change<'_> {
         }
     }
 
-    /// It goes, with its parts.
+    /// Removes the resource and its parts.
     pub(super) fn drop_resource(&mut self, key: ResourceKey) {
         self.state.note_deletion(Subject::Resource(key));
         let parts: Vec<ResourceKey> =
@@ -351,7 +353,7 @@ impl Change<'_> {
         }
     }
 
-    /// To its users it is deleted from now on.
+    /// Releases the name. From now on, users see the resource as deleted.
     pub(super) fn release_name(&mut self, resource: &Resource) {
         let key = resource.key();
         let scope = NameScope::Resources(key.kind, resource.project);
@@ -361,11 +363,11 @@ impl Change<'_> {
     }
 }
 
-/// What a guest sees of a resource.
+/// A resource as a guest sees it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Device {
     vm: VmId,
-    /// Of a disk; 0 for a port.
+    /// Size of a disk; 0 for a port.
     size_mib: u64,
 }
 
@@ -377,7 +379,8 @@ fn device_of(spec: &Spec) -> Option<Device> {
     }
 }
 
-/// What of a project is no more than its frame, and goes with it; else what is still in it.
+/// Lists what still keeps a project from being deleted. The basic resources that are deleted with the project
+/// are left out.
 pub(super) fn contents(state: &State, project: ProjectId) -> Vec<String> {
     let left = [
         (Kind::Port, "port"),

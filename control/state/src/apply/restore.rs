@@ -37,7 +37,8 @@ impl Effect for RestoreFromTrash {
 }
 
 impl Change<'_> {
-    /// `resource` is the entry without its mark, and with the name that it is to have.
+    /// Restores a resource from the trash. `resource` is the entry with its trash mark removed, and with the
+    /// name that it is to have.
     fn restore_resource(&mut self, mut resource: Resource) -> Verdict {
         let (key, name) = (resource.key(), resource.name.clone());
         let project = resource.project.expect("kinds with a trash belong to projects");
@@ -66,11 +67,11 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// The VM is pending afterwards, as after an evacuation.
+    /// Restores a VM from the trash. It is pending afterwards, as after an evacuation.
     fn restore_vm(&mut self, mut root: Resource, vm: &DeletedVm, name: &Name) -> Verdict {
         let (id, project) = (vm.id, vm.spec.project);
         let spec = VmSpec { name: name.clone(), reboots: 0, ..vm.spec.clone() };
-        // Its disk counts as a volume.
+        // The VM's disk is counted as a volume.
         let resources = Resources { disk_mib: 0, ..spec.resources };
         create_vm::may_exist(self.state, &VmSpec { resources, ..spec.clone() })?;
         create_vm::insert(self, id, &spec);
@@ -83,7 +84,7 @@ impl Change<'_> {
         }
         self.event(Subject::Vm(id), Some(project), EventKind::VmCreated { name: name.clone() });
 
-        // What was named after the VM follows its new name.
+        // Resources that were named after the VM take its new name.
         let renamed = |old: &Name| if *old == vm.spec.name { name.clone() } else { old.clone() };
         if let Spec::Volume(volume) = &mut root.spec {
             volume.vm = Some(id);
@@ -114,7 +115,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Gives a restored VM its further disks in their former order. `volumes` are those of them that are in the trash.
+    /// Gives a restored VM its additional disks in their former order. `volumes` are the disks that are in
+    /// the trash.
     fn restore_disks(&mut self, vm: &DeletedVm, volumes: Vec<Resource>) -> Verdict {
         // Entries of release 0.3 record no disks, and must be restored as that release does it.
         if vm.disks.is_empty() {
@@ -142,7 +144,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Changes a resource that outlived a VM, unless it is gone, is used otherwise, or the change is not allowed any more.
+    /// Applies a change to a resource that outlived a VM. Does nothing if the resource is gone or used
+    /// elsewhere, or if the change is no longer allowed.
     pub(super) fn reattach(
         &mut self,
         project: ProjectId,
@@ -161,7 +164,7 @@ impl Change<'_> {
     }
 }
 
-/// A port or volume that no VM has, as this VM's.
+/// Attaches an unattached port or volume to this VM.
 pub(super) fn attached_to(vm: VmId, spec: Spec) -> Option<Spec> {
     match spec {
         Spec::Port(port) if port.vm.is_none() => Some(Spec::Port(Port { vm: Some(vm), ..port })),

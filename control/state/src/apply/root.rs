@@ -14,7 +14,7 @@ use crate::limits::MESSAGE_BYTES_MAX;
 impl Change<'_> {
     pub(super) fn root_seen(&mut self, node: NodeId, root: &RootSpec, outcome: &RootOutcome) {
         let (in_use, now) = (self.state.roots_in_use(), self.now());
-        // Its application may have been deleted during the build.
+        // The application that needed this root file system may have been deleted during the build.
         let is_wanted = in_use.contains(root) || root.packages.is_empty();
         if root.recipe().is_none() || !is_wanted {
             return;
@@ -47,7 +47,7 @@ impl Change<'_> {
             }
         };
         self.state.apps.roots.insert(root.clone(), entry);
-        // The scheduler deletes the archives.
+        // Only the records are removed here; the scheduler deletes their archives.
         let unused =
             self.state.apps.roots.keys().filter(|it| !it.packages.is_empty() && !in_use.contains(it));
         for root in unused.cloned().collect::<Vec<_>>() {
@@ -58,7 +58,8 @@ impl Change<'_> {
         }
     }
 
-    /// Has the members of some databases get their orders again, which list the versions that have a root.
+    /// Resends the desired state to the members of the affected databases, because it lists the engine
+    /// versions that have a root file system.
     pub(super) fn refresh_members(&mut self, is_affected: impl Fn(&Database) -> bool) {
         let ids = self.state.storage.databases.keys().copied();
         for id in ids.filter(|id| self.state.spec_of(*id).is_some_and(&is_affected)).collect::<Vec<_>>() {

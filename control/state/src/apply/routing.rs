@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Effect for ServeShare {
-    /// The head's epoch fences the former server.
+    /// Moves the share's server. The new head's epoch fences the former server.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
         let status = state.storage.volumes.get(&self.volume).filter(|_| state.needs_server(self.volume));
@@ -48,7 +48,7 @@ impl Effect for MoveRouterAddress {
 }
 
 impl Change<'_> {
-    /// An export begins or ends. A new head fences whatever used the volume before.
+    /// Called when an export begins or ends. A new head fences whatever used the volume before.
     pub(super) fn end_server(&mut self, volume: ResourceId) {
         let Some(status) = self.state.storage.volumes.get_mut(&volume) else { return };
         status.server = None;
@@ -64,7 +64,8 @@ impl Change<'_> {
         }
     }
 
-    /// After a resource of this kind was created: the router has its settings, and a floating IP if one is to be had.
+    /// Called after a resource of this kind was created. Gives the router its settings, and a floating IP if
+    /// one is available.
     pub(super) fn settle_app_settings(&mut self, created: Kind) {
         let key = ResourceKey { kind: Kind::AppSettings, id: AppSettings::ID };
         match (created, self.state.resources.get(&key).cloned()) {
@@ -79,7 +80,8 @@ impl Change<'_> {
             (Kind::App | Kind::LoadBalancer, None) => {
                 let name = Name::new(AppSettings::NAME).expect("the constant is a name");
                 let spec = Spec::AppSettings(AppSettings::default());
-                // If the city is full, the defaults apply without a record.
+                // If the city has reached its resource limit, no record is created and the default settings
+                // apply.
                 let _ = self.create_resource(CreateResource { id: key.id, name, project: None, spec }, None);
             }
             _ => {}

@@ -12,7 +12,8 @@ use super::{Change, Effect, Verdict};
 use crate::limits::{ENDED_SESSION_MARGIN_MS, ENDED_SESSIONS_MAX};
 
 impl Effect for EndSession {
-    /// Never refused for a limit: a user who has too many logouts on record loses all logins instead.
+    /// Records a logout. It is never refused for a limit: if the user has too many logouts on record, all of
+    /// their logins end instead.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (subject, now) = (Subject::User(self.user), change.now());
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;

@@ -11,7 +11,8 @@ use super::{Change, Effect, Verdict};
 use crate::derived;
 
 impl Effect for CorrectTime {
-    /// What seemed to have begun later begins now, so that nothing waits for a time that is days away.
+    /// Timestamps that are now in the future are reset to now, so that nothing waits for a time that is days
+    /// away.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (from, to) = (change.state.time, self.to);
         if to >= from {
@@ -58,7 +59,7 @@ impl Effect for CorrectTime {
             back(&mut copy.since);
             copy.end.iter_mut().for_each(|end| back(&mut end.at));
         });
-        // Good for as long as was asked for, and no longer.
+        // Move the end of maintenance back with the clock, so that it lasts no longer than requested.
         let ahead_ms = from.since_ms(to);
         state.settings.maintenance_until.iter_mut().for_each(|end| end.0 = end.0.saturating_sub(ahead_ms));
         each(&mut state.join_tokens, |token| {

@@ -133,7 +133,7 @@ impl Effect for SetDormant {
 }
 
 impl State {
-    /// That deleting it deletes nothing that is protected. A VM takes its own volumes with it.
+    /// Checks that deleting the subject deletes nothing protected. A VM takes its own volumes with it.
     pub(super) fn is_unprotected(&self, subject: Subject) -> Verdict {
         let is_protected = match subject {
             Subject::Vm(id) => {
@@ -159,7 +159,8 @@ impl State {
             .collect()
     }
 
-    /// Which node lacks what for the engines of a dormant database; none: they can start.
+    /// Why a dormant database cannot start its engines: the node and the resources that it lacks. `None` if
+    /// they can start.
     pub fn obstacle_to_waking(&self, id: ResourceId) -> Option<String> {
         let awake = self.without_shared_vcpus(self.spec_of::<Database>(id)?.resources, 1);
         let needs = awake.minus(self.takes_of_member(id));
@@ -176,7 +177,7 @@ impl Change<'_> {
         self.event(subject, self.state.project_of(subject), EventKind::Trash(event));
     }
 
-    /// Puts a changed record in the place of the one with its key, and updates the index.
+    /// Replaces the record that has the same key, and updates the index.
     pub(super) fn replace_resource(&mut self, resource: Resource) {
         let resource = Arc::new(resource);
         let before = self.state.resources.insert(resource.key(), resource.clone());
@@ -184,8 +185,9 @@ impl Change<'_> {
         self.state.derived.resources.add(&resource).expect("its addresses were checked");
     }
 
-    /// Keeps the root volume of a VM that is about to go, with all that a restore needs.
-    /// Other volumes that are deleted with it get marks of their own: see [`State::trashed_with`].
+    /// Moves the root volume of a VM that is being deleted to the trash, with everything that a restore
+    /// needs. Other volumes that are deleted with the VM become separate entries: see
+    /// [`State::trashed_with`].
     pub(super) fn trash_vm(&mut self, id: VmId) {
         let disks = if self.state.level >= Level::FOURTH { self.state.former_disks(id) } else { Vec::new() };
         let mut others = self.made_for(id);
@@ -204,7 +206,7 @@ impl Change<'_> {
             (!own.contains(&ResourceKey { kind: Kind::FloatingIp, id: floating }))
                 .then_some((floating, port.id))
         });
-        // The trash keeps no CD from being deleted.
+        // A VM in the trash must not keep its CD image from being deleted.
         let mut spec = (*vm.spec).clone();
         spec.hardware.cd_drive = spec.hardware.cd_drive.ejected();
         let deleted = DeletedVm {
@@ -261,7 +263,8 @@ impl Change<'_> {
     fn set_dormant(&mut self, id: ResourceId, is_dormant: bool) {
         let (before, now) = (self.state.takes_of_member(id), self.now());
         let status = self.state.storage.databases.get_mut(&id).expect("a database that changes is known");
-        // Also if it stays awake: a plan that was made for the trash is stale after a restore.
+        // Do this even if the database stays awake: a plan that was made for the trash is stale after a
+        // restore.
         status.revision = self.index;
         if std::mem::replace(&mut status.is_dormant, is_dormant) == is_dormant {
             return;
@@ -296,7 +299,7 @@ impl Change<'_> {
         }
     }
 
-    /// Takes a volume out of the trash, and leaves its replicas to its snapshots.
+    /// Takes a purged volume out of the trash, but keeps its replicas because they hold its snapshots.
     fn keep_for_snapshots(&mut self, before: &Resource) {
         self.keep_class(before.key());
         let mut entry = before.clone();
@@ -309,7 +312,7 @@ impl Change<'_> {
 
     /// Deletes an entry for good.
     pub(super) fn purge(&mut self, key: ResourceKey, reason: PurgeReason) {
-        // A purged volume may have gone with the last user of its snapshot.
+        // The entry may be gone already: a purged volume is removed with the last user of its snapshot.
         let Some(entry) = self.state.resources.get(&key).cloned() else { return };
         let (subject, name) = (entry.trash_subject(), entry.trash_name().clone());
         self.trash_event(subject, TrashEvent::Purged { name, reason });
@@ -326,7 +329,8 @@ impl Change<'_> {
         }
     }
 
-    /// No entry outlives its project: nobody could be asked about it, and no policy would apply to it.
+    /// Purges a project's trash. No entry may outlive its project, because it would have no owner and no data
+    /// policy.
     pub(super) fn purge_trash_of(&mut self, project: ProjectId) {
         let purged = self
             .state

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::State;
 
-/// Linux allows no longer name.
+/// Linux's limit on the length of an interface name.
 const INTERFACE_BYTES_MAX: usize = 15;
 
 impl State {
@@ -27,12 +27,13 @@ impl State {
         self.nodes.values().filter(|node| node.profile.compute != Compute::Off)
     }
 
-    /// Those of them that are up and have reported no WireGuard key.
+    /// The tunnel nodes that are up and have reported no WireGuard key.
     pub fn nodes_without_wireguard(&self) -> impl Iterator<Item = &Node> {
         self.tunnel_nodes().filter(|node| node.is_up() && node.wireguard_key().is_none())
     }
 
-    /// An upgraded city stays as it is, because encryption lowers the MTU of its guests.
+    /// Offers encryption only to a new city. An upgraded city stays unchanged, because encryption lowers the
+    /// MTU of its guests.
     pub(crate) fn offer_tunnel_encryption_if_new(&mut self) {
         let now = self.time;
         let is_new = |created_at| now.since_ms(created_at) < NEW_CITY_AGE_MS_MAX;

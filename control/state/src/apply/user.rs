@@ -128,7 +128,7 @@ impl Effect for UpdateUser {
             change.state.tenancy.users.insert(self.id, changed);
             change.event(subject, None, EventKind::UserChanged);
         }
-        // Programs go on when their owner merely has a new password.
+        // API tokens stay valid when their owner merely gets a new password.
         if self.revoke_tokens && self.password_hash.is_none() {
             change.drop_api_tokens_of(self.id);
         }
@@ -158,7 +158,8 @@ fn projects_are_known<'a>(state: &State, mut projects: impl Iterator<Item = &'a 
     projects.try_for_each(|project| state.known_project(*project).map(|_| ()))
 }
 
-/// A city without an enabled admin could never get one again. Only local users count, because a directory can be down.
+/// Checks that an enabled admin remains, because the city could never get one again. Only local users count,
+/// because a directory can be down.
 fn admin_remains(state: &State, user: &User, after: Option<&User>) -> Verdict {
     let is_admin =
         |user: &User| user.external.is_none() && user.enabled && user.city_roles.contains(&CityRole::Admin);

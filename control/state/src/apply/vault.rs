@@ -145,7 +145,8 @@ impl Change<'_> {
         self.state.residency.vaults.get_mut(partner).ok_or_else(missing)
     }
 
-    /// An object has one entry for each partner, with the latest date.
+    /// Lists objects that were sent to a partner city as outside copies. An object has one entry for each
+    /// partner, with the latest retention date.
     fn list_sent(&mut self, partner: &Name, subjects: &[Subject], until: Timestamp) -> Verdict {
         let (state, now) = (&*self.state, self.now());
         let country = state.vault_treaty(partner, now).map_err(stale)?.1.country;
@@ -216,7 +217,8 @@ impl Change<'_> {
         }
     }
 
-    /// It starts as a restore of another database does, and keeps its id, addresses, users and bindings.
+    /// Restores a lost database in the same way as a copy of another one. It keeps its id, addresses, users
+    /// and bindings.
     pub(super) fn restore_lost_database(
         &mut self,
         id: ResourceId,
@@ -237,7 +239,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Removes a project from a state in which nothing is placed, whatever protects it.
+    /// Removes a project, ignoring all protection, from a state in which nothing is placed.
     fn leave_out(&mut self, project: ProjectId) {
         let Some(name) = self.state.name_of(Subject::Project(project)).cloned() else { return };
         let own = self.state.compute.images.values().filter(|it| it.project == project);
@@ -292,8 +294,9 @@ impl State {
         }
     }
 
-    /// What a vault gets as the city's state: as after the loss of all servers but an empty `node`, without these projects, and
-    /// without the history, which names projects whose policies are no longer known.
+    /// Builds the copy of the state that is sent to a vault. It looks as if all servers except an empty
+    /// `node` were lost, and omits the `left_out` projects. It also omits the history, which names projects
+    /// whose policies are no longer known.
     pub fn without_projects(&self, left_out: &[ProjectId], node: NodeId) -> Result<Self, Rejection> {
         let city = self.city.clone().ok_or(Rejection::NotInitialised)?;
         let known = self.known_node(node)?;

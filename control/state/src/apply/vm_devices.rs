@@ -16,7 +16,7 @@ use crate::{
     resources::{self, Draft},
 };
 
-/// What the VM determines of one of its ports.
+/// The settings of a port that its VM determines.
 pub(super) struct PortDefaults {
     pub(super) id: ResourceId,
     pub(super) mac: Option<Mac>,
@@ -43,7 +43,8 @@ impl State {
 }
 
 impl Change<'_> {
-    /// One of the VM's volumes is about to be attached or detached. The others keep their positions.
+    /// Called before one of the VM's volumes is attached or detached, so that the others keep their
+    /// positions.
     pub(super) fn record_disk_slots(&mut self, vm: VmId) {
         let (slots, level) = (self.state.disk_slots(vm), self.state.level);
         if let Some(vm) = self.state.compute.vms.get_mut(&vm).filter(|_| level >= Level::THIRD) {
@@ -51,7 +52,7 @@ impl Change<'_> {
         }
     }
 
-    /// The guest is about to boot, and names its disks without gaps.
+    /// Renumbers the VM's disks without gaps, as the guest does when it boots. Called before a boot.
     pub(super) fn close_disk_slots(&mut self, vm: VmId) {
         self.record_disk_slots(vm);
         if let Some(vm) = self.state.compute.vms.get_mut(&vm) {
@@ -91,11 +92,12 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// The new VM boots from this volume, which counts against the quota by itself.
+    /// Attaches the volume that the new VM boots from. The volume counts against the quota separately.
     pub(super) fn attach_root(&mut self, vm: VmId, root: AttachedVolume) -> Verdict {
         let spec = self.state.known_vm(vm)?.spec.clone();
         let volume = self.attach_volume(vm, root)?;
-        // A VM that names no image does not keep its volume's, which can thus be deleted after a flattening.
+        // A VM that names no image holds no reference to its volume's image, so that image can be deleted
+        // after the volume is flattened.
         let image = volume.image.filter(|id| self.state.compute.images.contains_key(id));
         if !spec.has_blank_disk && image != spec.base_image() {
             return Err(invalid("boot_volume", "did not begin as the VM's image"));

@@ -114,7 +114,7 @@ fn missing_volume(vm: &Name, image: &Image, part: &SnapshotPart) -> Rejection {
     invalid("snapshot", why)
 }
 
-/// A revert discards the replicas first, so the image must be readable.
+/// Checks that the image is readable, which is required because a revert discards the replicas first.
 fn is_reachable(state: &State, image: &Image) -> Verdict {
     if state.is_image_reachable(image) {
         return Ok(());

@@ -81,7 +81,7 @@ impl Effect for AssignReplica {
         if state.fill_defers_replicas(self.volume) {
             return Err(message::fill_not_ready().stale());
         }
-        // One more than there may be for as long as one is replaced.
+        // One replica above the limit is allowed while a replica is being replaced.
         if status.replicas.len() > usize::from(REPLICAS_MAX) {
             return Err(stale("it has enough copies"));
         }
@@ -104,7 +104,7 @@ impl Change<'_> {
         self.event(Subject::Resource(key), project, kind);
     }
 
-    /// Changes where a volume is. It is another revision afterwards.
+    /// Changes a volume's status, which starts a new revision.
     pub(super) fn status<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut VolumeStatus) -> T) -> T {
         let status = self.state.storage.volumes.get_mut(&id).expect("a volume that changes is known");
         status.revision = self.index;
@@ -123,7 +123,7 @@ impl Change<'_> {
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let takes = derived::takes_of_replica(volume);
         self.status(id, |status| {
-            // Nobody wrote anything yet: there is nothing that it could lack.
+            // The volume was never written to, so a new replica lacks nothing.
             let is_in_sync = status.contents == Contents::Untouched;
             let storage = ReplicaStorage::default();
             let replica = Replica { epoch, disk, is_in_sync, since, defect: None, accepted: None, storage };
@@ -135,7 +135,7 @@ impl Change<'_> {
         self.volume_event(id, EventKind::ReplicaAssigned { node });
     }
 
-    /// Its first replica is a file that the VM wrote to where it is.
+    /// Uses the file that the VM has been writing to, in place, as the volume's first replica.
     pub(super) fn begin_as(&mut self, id: ResourceId, vm: VmId, at: Placement) {
         self.add_replica_on(id, at.node, None);
         let file = FileDisk { vm, epoch: at.epoch, replica: Epoch(self.index) };
@@ -143,7 +143,7 @@ impl Change<'_> {
         self.settle_head(id);
     }
 
-    /// The node is to remove its copy.
+    /// Requires the node to remove its replica.
     pub(super) fn drop_replica(&mut self, id: ResourceId, node: NodeId) {
         self.take_replica_off(id, node);
         self.settle_head(id);
@@ -165,14 +165,15 @@ impl Change<'_> {
         self.volume_event(id, EventKind::ReplicaUnassigned { node });
     }
 
-    /// A new volume is nowhere yet.
+    /// Registers a new volume, which has no replicas yet.
     pub(super) fn begin_volume(&mut self, id: ResourceId) {
         self.state.storage.volumes.insert(id, VolumeStatus::default());
         self.fill_if_snapshot(id, self.state.spec_of::<Volume>(id).and_then(|it| it.image));
         derived::settle_replicas(self.state, id);
     }
 
-    /// What was in it goes, and new replicas are made. Before it stands on another image.
+    /// Discards the volume's contents, so that new replicas are created. Called before the volume is based on
+    /// another image.
     pub(super) fn begin_anew(&mut self, id: ResourceId) {
         self.drop_contents(id);
         self.status(id, |status| (status.contents, status.began_as) = (Contents::Untouched, None));
@@ -188,7 +189,7 @@ impl Change<'_> {
         replicas.into_keys().for_each(|node| self.take_replica_off(id, node));
     }
 
-    /// Its record goes in a moment.
+    /// Called just before the volume's record is removed.
     pub(super) fn end_volume(&mut self, id: ResourceId) {
         self.drop_contents(id);
         self.state.derived.volumes_to_adjust.remove(&id);
@@ -197,7 +198,7 @@ impl Change<'_> {
         }
     }
 
-    /// What was asked for is `volume` from now on, and was `before`.
+    /// Handles a change of the volume's spec from `before` to `volume`.
     pub(super) fn change_volume(&mut self, id: ResourceId, before: &Volume) {
         let volume = *self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         if volume.size_mib != before.size_mib {
@@ -216,14 +217,15 @@ impl Change<'_> {
         }
         self.settle_former_image(id, &volume);
         if volume.limits != before.limits {
-            // A head gets a new order for each revision.
+            // Start a new revision, so that the head receives the new settings.
             self.status(id, |_| ());
         }
         derived::settle_replicas(self.state, id);
         self.settle_head(id);
     }
 
-    /// The VM is on the node: so are heads of its volumes, and a first copy of those that are nowhere yet.
+    /// Places the heads of the VM's volumes on its node, and a first replica of each volume that has none
+    /// yet.
     pub(super) fn open_volumes(&mut self, vm: VmId, node: NodeId) {
         for id in self.volume_ids(vm) {
             if self.state.storage.volumes.get(&id).is_some_and(|status| status.replicas.is_empty()) {
@@ -241,7 +243,7 @@ impl Change<'_> {
         self.state.volumes_of(vm).map(|(volume, _)| volume.id).collect()
     }
 
-    /// Has the head where it belongs. One that has to go elsewhere ends first.
+    /// Places the head where it belongs. A head that must move is stopped first.
     pub(super) fn settle_head(&mut self, id: ResourceId) {
         let Some(status) = self.state.storage.volumes.get(&id) else { return };
         let (head, wanted) = (status.head, place_of_head(self.state, id, status));
@@ -249,14 +251,15 @@ impl Change<'_> {
             return;
         }
         self.end_head(id);
-        // A node that is down holds nothing up elsewhere, but has to end its old head before it gets a new one.
+        // An eviction on a node that is down blocks no head elsewhere, but that node must stop its old head
+        // before it gets a new one.
         let wanted = wanted.filter(|node| !self.state.evictions.contains_key(&(*node, Unit::Head(id))));
         if let Some(node) = wanted.filter(|_| self.state.holdout(Unit::Head(id)).is_none()) {
             self.open(id, node, Epoch(self.index));
         }
     }
 
-    /// The node is to end the head, if there is one.
+    /// Requires the node to stop the head, if there is one.
     pub(super) fn end_head(&mut self, id: ResourceId) {
         let Some(head) = self.state.storage.volumes.get_mut(&id).and_then(|status| status.head.take()) else {
             return;
@@ -264,8 +267,8 @@ impl Change<'_> {
         self.evict(Unit::Head(id), head.node, head.epoch, Resources::default());
     }
 
-    /// The head has ended on the source of a live migration, gracefully if `closed_on` names that node. The head that waits
-    /// on the destination follows it.
+    /// Moves a volume's head to the waiting head on a live migration's destination. The source's head has
+    /// ended, gracefully if `closed_on` names its node.
     pub(super) fn hand_head_over(&mut self, id: ResourceId, to: Placement, closed_on: Option<NodeId>) {
         let status = self.state.storage.volumes.get_mut(&id).expect("a VM's volume is known");
         let head = status.head.take().expect("a migration is cancelled when a head ends");
@@ -280,7 +283,7 @@ impl Change<'_> {
     fn open(&mut self, id: ResourceId, node: NodeId, epoch: Epoch) {
         let status = self.state.storage.volumes.get(&id).expect("a volume that is opened is known");
         let up: BTreeSet<NodeId> = self.state.openable(status).collect();
-        // Its own node's copy is read without the network.
+        // Prefer the replica on the head's own node, which is read without the network.
         let Some(first) = up.get(&node).or_else(|| up.first()).copied() else { return };
         let head_selects = self.state.level >= Level::THIRD;
         let keeps = match status.contents {
@@ -329,7 +332,7 @@ impl Change<'_> {
         }
     }
 
-    /// What the head says of its replicas.
+    /// Records the head's report about its replicas.
     pub(super) fn volume_synced(
         &mut self,
         id: ResourceId,
@@ -349,7 +352,8 @@ impl Change<'_> {
         let in_sync: BTreeSet<NodeId> = status.in_sync().chain(stale.iter().copied()).collect();
         let goes_on = in_sync.difference(lost).any(|node| status.replicas[node].defect.is_none());
         self.set_in_sync(id, &stale, true);
-        // With all of them gone it waits: whichever comes back first may lack what another has.
+        // If all in-sync replicas are lost, the head must wait, because the first replica to return may lack
+        // writes that another has.
         if goes_on {
             let lost = in_sync.intersection(lost).copied().collect();
             self.set_in_sync(id, &lost, false);
@@ -357,7 +361,7 @@ impl Change<'_> {
         self.settle_head(id);
     }
 
-    /// What the replicas have proved to the head.
+    /// Records the flush mark that the replicas have proved to the head.
     pub(super) fn volume_proved(
         &mut self,
         id: ResourceId,
@@ -375,7 +379,7 @@ impl Change<'_> {
         }
     }
 
-    /// What a node found when it checked the file of its replica.
+    /// Records the result of a node's check of its replica file.
     pub(super) fn replica_checked(
         &mut self,
         id: ResourceId,
@@ -392,7 +396,8 @@ impl Change<'_> {
         }
     }
 
-    /// What a node reports about the file of its replica. When damage appears or is gone, the head gets a new order.
+    /// Records a node's report about its replica's file. When damage appears or disappears, the head gets a
+    /// new order.
     pub(super) fn replica_storage_seen(
         &mut self,
         id: ResourceId,
@@ -411,7 +416,7 @@ impl Change<'_> {
         }
     }
 
-    /// The head ended by itself, and its node has made sure of it.
+    /// Handles a head that exited on its own, as its node has verified.
     pub(super) fn head_lost(&mut self, id: ResourceId, head: (NodeId, Epoch)) {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
         if status.head.is_some_and(|known| (known.node, known.epoch) == head) {
@@ -422,7 +427,8 @@ impl Change<'_> {
         }
     }
 
-    /// The last head ended in order: replicas in sync are equal. If it is still needed, as after an upgrade, there is a new one.
+    /// Handles a head that shut down cleanly, leaving the in-sync replicas identical. If a head is still
+    /// needed, as after an upgrade, a new one is granted.
     pub(super) fn head_closed(&mut self, id: ResourceId, node: NodeId, epoch: Epoch) {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
         let is_last = status.epoch == epoch && status.head.is_none_or(|head| head.node == node);
@@ -432,7 +438,7 @@ impl Change<'_> {
         self.head_lost(id, (node, epoch));
     }
 
-    /// A node came or went: volumes that it has a part of may be opened now, or have to be elsewhere.
+    /// Called when a node comes up or goes down: its volumes may be opened now, or have to move.
     pub(super) fn settle_volumes_on(&mut self, node: NodeId) {
         let volumes: BTreeSet<ResourceId> = self
             .state
@@ -446,17 +452,19 @@ impl Change<'_> {
     }
 }
 
-/// The newest head has ended gracefully.
+/// Records that the newest head has shut down cleanly.
 fn note_closed(status: &mut VolumeStatus) {
     status.contents = Contents::Equal;
-    // A head that has reported a mark also stores the closing one.
+    // A head that has reported a flush mark also writes the closing mark to its replicas, so require that
+    // mark from now on.
     if status.mark.epoch == status.epoch {
         status.mark = Mark::closing(status.epoch);
     }
 }
 
-/// Beside the runner of a fill, the VM, or the server of the share or the export. Otherwise there is a head only while a replica
-/// is to be resynced or repaired, a flattened volume is to be marked, or a revert is in progress.
+/// The node for a volume's head: that of the restore's runner, of the VM, or of the server of the share or
+/// export. Otherwise a head exists only while a replica needs a resync or repair, a flattened volume needs a
+/// flush mark, or a revert is in progress.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
     let is_there = |(node, replica): (&NodeId, &Replica)| state.is_there(*node, replica);
@@ -469,7 +477,8 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     }
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
         let node = state.compute.vms.get(&vm)?.node();
-        // A guest that is still being removed would connect to the head of a revert.
+        // A revert gets no head while the guest is still being removed, because the guest would connect to
+        // that head.
         if node.is_some() || status.reverting.is_none() || state.holdout(vm).is_some() {
             return node;
         }
@@ -486,7 +495,8 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
         || status.reverting.is_some()
         || state.has_copied_image(id)
         || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
-    // If a policy forbids every node with a current replica, the head reads from there and runs beside a new one.
+    // If a policy forbids every node with a current replica, the head runs beside a new replica and reads
+    // from those nodes.
     let others = status.replicas.iter().filter(|it| state.level >= Level::THIRD && is_there(*it));
     let mut candidates = state.openable(status).chain(others.map(|(node, _)| *node));
     has_work.then(|| head.or_else(|| candidates.find(may_be_on))).flatten()

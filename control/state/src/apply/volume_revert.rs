@@ -24,12 +24,13 @@ use super::{Change, Verdict};
 use crate::{derived, resources};
 
 impl Change<'_> {
-    /// The revision stays, because the head needs no new order.
+    /// Returns the volume's status for modification without starting a new revision, because the head's
+    /// configuration is unchanged.
     fn revert_status(&mut self, volume: ResourceId) -> &mut VolumeStatus {
         self.state.storage.volumes.get_mut(&volume).expect("a volume that is reverted is known")
     }
 
-    /// `id` names one of the volume's own snapshots, or its image.
+    /// Starts a revert of the volume. `id` names one of the volume's own snapshots, or its image.
     pub(super) fn begin_revert(&mut self, volume: &Resource, id: ImageId) -> Verdict {
         let state = &*self.state;
         let spec = state.spec_of::<Volume>(volume.id).expect("a volume that is reverted is known");
@@ -46,7 +47,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// None of these volumes keeps its contents if one of them cannot.
+    /// Ties the reverts together: if one volume cannot keep its contents, none does.
     pub(super) fn join_reverts(&mut self, volumes: &BTreeSet<ResourceId>) {
         if volumes.iter().any(|it| self.state.revert_of(*it).is_none_or(|it| it.is_checked)) {
             volumes.iter().for_each(|it| self.mark_checked(*it));
@@ -59,7 +60,8 @@ impl Change<'_> {
         }
     }
 
-    /// To be called before a volume's spec gets another image. Replicas with snapshots stay, and are overwritten.
+    /// Call before a volume's spec gets another image. Replicas that hold snapshots are kept, and overwritten
+    /// with the new contents.
     pub(super) fn start_from(&mut self, volume: ResourceId, image: Option<ImageId>) {
         if let Some(image) = image.filter(|_| self.state.dependent_image(volume).is_some()) {
             let former = self.state.base_image_of(volume);
@@ -71,7 +73,8 @@ impl Change<'_> {
         }
     }
 
-    /// A snapshot has no file that new replicas could read from.
+    /// If `image` is a snapshot, has its data written into the volume, because a snapshot has no file that
+    /// new replicas could read from.
     pub(super) fn fill_if_snapshot(&mut self, volume: ResourceId, image: Option<ImageId>) {
         if let Some(image) =
             image.filter(|id| self.state.compute.images.get(id).is_some_and(|it| it.is_in_replicas()))
@@ -90,9 +93,9 @@ impl Change<'_> {
         self.set_revert(volume, Some(Revert { id, of, group: self.index, is_checked: true, is_blank }), None);
     }
 
-    /// Also replaces the head, which fences an earlier attempt.
+    /// Sets or clears the volume's revert, and replaces its head, which fences an earlier attempt.
     fn set_revert(&mut self, volume: ResourceId, revert: Option<Revert>, fault: Option<RevertFault>) {
-        // First: a head counts as a user of its revert's image.
+        // End the head first, because a head counts as a user of its revert's image.
         self.end_head(volume);
         let former = self.state.revert_of(volume);
         self.status(volume, |status| (status.reverting, status.revert_fault) = (revert, fault));
@@ -102,7 +105,7 @@ impl Change<'_> {
         self.release_sources(former, None);
     }
 
-    /// The report is from the node of the current head.
+    /// Records a revert report, which comes from the node of the current head.
     pub(super) fn revert_seen(&mut self, volume: ResourceId, report: &SnapshotReport) {
         let Some(revert) = self.state.revert_of(volume) else { return };
         match *report {
@@ -141,7 +144,8 @@ impl Change<'_> {
         }
     }
 
-    /// Flattened replicas have no image under them.
+    /// Releases the volume's former image once flattening is done, because flattened replicas no longer
+    /// depend on it.
     pub(super) fn settle_former_image(&mut self, id: ResourceId, volume: &Volume) {
         let status = self.revert_status(id);
         let Some(image) = status.former_image.take_if(|_| volume.flattening == Flattening::Done) else {

@@ -69,7 +69,8 @@ impl State {
         Ok(())
     }
 
-    /// The snapshots whose images need them no more, and those of older releases and exports.
+    /// The snapshots to remove: those that their images no longer need, and those of older releases and
+    /// exports.
     fn surplus_snapshots(&self, snapshots: &[VolumeSnapshot]) -> Vec<ImageId> {
         let (mut releases, mut exports) = (0, 0);
         let is_surplus = |it: &&VolumeSnapshot| match it.owner {
@@ -88,7 +89,7 @@ impl State {
             SnapshotOwner::Release { app, .. } => {
                 let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
                 releases += usize::from(it.is_taken);
-                // A rollback may be about to use it.
+                // Keep the snapshot if a rollback may be about to use it.
                 let app = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
                 is_old && self.operations.running.values().all(|it| it.work.subject() != app)
             }
@@ -196,7 +197,7 @@ impl Change<'_> {
                 .is_protected = false;
             RetireImage { id }.apply(self).expect("the image is not protected");
         }
-        // Some were only under the lost replicas.
+        // Some deleted images were retained only as the base of the lost replicas.
         let deleted = self.state.compute.images.values().filter(|it| it.is_deleted && !it.is_archive);
         for id in deleted.map(|it| it.id).collect::<Vec<_>>() {
             self.release_image(id);

@@ -15,7 +15,7 @@ use crate::State;
 impl State {
     pub(super) fn account_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
         let takeover = |id: UserId, what: &str| match self.tenancy.users.get(&id) {
-            // An API token is not its owner: somebody else may have created it.
+            // An API token does not count as its owner: somebody else may have created it.
             Some(user)
                 if actor.without_address() != Actor::User(id, None)
                     || matches!(actor, Actor::Program { .. }) =>
@@ -26,7 +26,8 @@ impl State {
         };
         match command {
             Command::CreateUser(create) => {
-                // Each attempt has another id.
+                // Describe the user by name, because the id differs in each attempt and would never match an
+                // approval.
                 let name = &create.name;
                 let what = format!("create the administrator {name}");
                 let admin = self.need(None, Guarded::Grant, Subject::City, what);
@@ -51,7 +52,8 @@ impl State {
         }
     }
 
-    /// A provider can give any role and vouch for any of its users, so every rule applies.
+    /// The approvals needed to change an identity provider. A provider can grant any role and authenticate
+    /// any of its users, so every rule applies.
     fn provider_needs(&self, change: &ChangeLogins) -> Vec<ApprovalNeed> {
         let what = match change {
             ChangeLogins::SetProvider { name, provider } => {
@@ -83,7 +85,7 @@ impl State {
         admin.into_iter().chain(roles).collect()
     }
 
-    /// A project's managers grant roles in it by themselves.
+    /// The approval needed to grant a role in a project. The project's own managers need none.
     fn role_need(
         &self,
         actor: Actor,
@@ -102,7 +104,7 @@ impl State {
         need.filter(|_| self.role_in_project(actor, project) != Some(ProjectRole::Manager))
     }
 
-    /// One for each rule under which the account is worth something.
+    /// The approvals needed to take over an account: one for each rule under which it has privileges.
     fn takeover_needs(&self, user: &User, what: &str) -> Vec<ApprovalNeed> {
         let named =
             self.tenancy.approvers.iter().filter(|(_, it)| it.contains(&user.id)).map(|(rule, _)| *rule);

@@ -10,7 +10,8 @@ use scp_model::{
 use crate::{State, audit::subject_of};
 
 impl State {
-    /// Whether a project is deleted, and a target has its repository. Its two-person rule lasts that long.
+    /// Whether a project is deleted but a target still has its repository. The project's two-person rule
+    /// stays in force for that long.
     pub fn is_only_in_backups(&self, project: ProjectId) -> bool {
         !self.tenancy.projects.contains_key(&project)
             && !self.residency.erasures.contains_key(&project)
@@ -58,8 +59,8 @@ impl State {
         rules.filter_map(|rule| self.coded_need(*rule, action, Subject::City, messages.clone())).collect()
     }
 
-    /// Describes a change that sends data to a new place, or protects less. The description does not depend on the test of the
-    /// location, which follows the approval.
+    /// Describes a target change that sends data to a new place or weakens protection. The description
+    /// ignores the result of testing the location, because that test runs after the approval.
     fn changed_target(&self, name: &Name, setup: &TargetSetup) -> Option<(Guarded, Vec<Message>)> {
         let (location, after) = (&setup.access.location, &setup.settings);
         let known = self.backups.targets.get(name).filter(|it| it.access.location == *location);

@@ -28,7 +28,7 @@ impl State {
         })
     }
 
-    /// The city rises to level 3.
+    /// Called when the city rises to level 3.
     pub(crate) fn anchor_audit(&mut self) {
         self.audit = std::sync::Arc::new(AuditAnchors {
             complete_after: Some(self.index),

@@ -30,10 +30,10 @@ use sha2::{Digest as _, Sha256};
 
 /// The start of a text that stands for a secret.
 pub const DIGEST_PREFIX: &str = "digest:";
-/// 128 bits: a request with very many short values must still fit an audit file's frame.
+/// Digest length, 128 bits: a request with very many short values must still fit an audit file's frame.
 const DIGEST_DIGITS: usize = 32;
 
-/// The command with an empty secret, if it has one.
+/// Returns the command with its secret emptied; `None` if it has no secret.
 pub(super) fn emptied(command: &Command) -> Option<Command> {
     match command {
         Command::SetTotp(set @ SetTotp { secret: Some(_), .. }) => {
@@ -102,7 +102,7 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
     }
 }
 
-/// An engine's error can quote a row.
+/// Empties an operation's error, because an engine's error can quote a row.
 fn emptied_operation(mut command: Box<ChangeOperation>) -> Option<Box<ChangeOperation>> {
     match &mut command.change {
         OperationChange::Start { work: Work::Workflow(Workflow { parameters: text, .. }), .. }
@@ -140,7 +140,8 @@ fn emptied_backup_report(mut command: Box<ReportTarget>) -> Option<Box<ReportTar
     Some(command)
 }
 
-/// Replaces values with digests. The request's id is their salt, so equal values look equal only within one entry.
+/// Replaces secret values with digests. The digests are salted with the request's id, so equal values look
+/// equal only within one audit entry.
 #[derive(Clone, Copy)]
 pub(super) struct Digester {
     pub(super) salt: RequestId,
@@ -241,7 +242,7 @@ impl Digester {
         }
     }
 
-    /// From level 4 on, where a URL leads stays readable.
+    /// From level 4 on, the URL's destination stays readable.
     fn url(self, url: &mut String) {
         match self.level >= Level::FOURTH {
             true => *url = format!("{} {}", without_login(url), self.short(url.as_bytes())),

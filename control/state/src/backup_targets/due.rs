@@ -21,11 +21,12 @@ use crate::State;
 const SETTLE_MS: u64 = 3 * MINUTE_MS;
 /// A backup waits this long for a database's first full backup on its own servers.
 const FIRST_FULL_MS: u64 = 30 * MINUTE_MS;
-/// Slow items delay the city's backup by at most this.
+/// Maximum time by which slow backups of other items may delay the backup of the city's state.
 const CITY_DELAY_MS: u64 = 2 * HOUR_MS;
-/// The digests that detect changes are not cryptographic.
+/// Interval at which all data is reread, because the digests that detect changes are not cryptographic.
 const REREAD_MS: u64 = 30 * DAY_MS;
-/// Log shipments stop at this many snapshots of one chain, which accumulate while nothing expires.
+/// Maximum number of snapshots in one database backup chain. They accumulate while nothing expires, and log
+/// shipping stops at this limit.
 const SHIPMENTS_MAX: usize = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +50,7 @@ pub struct ItemStanding {
     ticket: Option<BackupTicket>,
 }
 
-/// One repository at one time.
+/// The backup plan for one repository at one point in time.
 struct Plan<'a> {
     state: &'a State,
     target: &'a BackupTarget,
@@ -59,7 +60,8 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// `follows`: the index of the last backup that the item has to follow.
+    /// The backup status of one item. `follows` is the Raft index of the last backup that the item's backup
+    /// must come after.
     fn standing(&self, backup: &BackupDescription, follows: u64) -> ItemStanding {
         let Self { state, target, repository, has_worker, now } = *self;
         let (item, turn, every_ms) = (backup.item.subject, target.turn(now), target.settings.every_ms());
@@ -91,7 +93,8 @@ impl Plan<'_> {
         }
     }
 
-    /// Whether a project has an image that none of its backups has. The city's next backup would name a release without its package.
+    /// Whether a project has an image that is in none of its backups. The city's next backup would then refer
+    /// to a release whose package is not saved.
     fn lacks_image(&self, backup: &BackupDescription) -> bool {
         if backup.item.kind != SavedKind::Project {
             return false;
@@ -107,12 +110,13 @@ impl Plan<'_> {
         status.is_some_and(|it| it.backup.full_at.0 == 0 && self.now.since_ms(it.since) < FIRST_FULL_MS)
     }
 
-    /// An item follows only earlier ones, so there is no cycle.
+    /// The backup status of a project's items. An item waits only for items before it in the list, so there
+    /// is no cycle.
     fn of_project(&self, items: &[BackupDescription], project: Subject) -> Vec<ItemStanding> {
         let (mut follows, mut all) = (BTreeMap::<Subject, u64>::new(), Vec::new());
         for backup in items {
             let standing = self.standing(backup, follows.get(&backup.item.subject).copied().unwrap_or(0));
-            // A retry may fail again, so its followers wait for the result.
+            // A retry may fail again, so the items that come after this one wait for its result.
             let is_imminent = standing.ticket.is_some() && standing.status.failure.is_none();
             let index = if is_imminent { u64::MAX } else { standing.status.saved_index };
             for follower in backup.parts.iter().flat_map(|it| &it.uses).chain([&project]) {
@@ -124,7 +128,8 @@ impl Plan<'_> {
         all
     }
 
-    /// The city's backup completes only a turn that all other items have completed.
+    /// The backup status of the city's state. Its backup counts for a scheduled run only after all other
+    /// items have completed that run.
     fn of_city(&self, others: &[ItemStanding]) -> Option<ItemStanding> {
         let follows = others.iter().map(|it| it.status.saved_index).max().unwrap_or(0);
         let mut city = self.standing(&self.state.describe_backup(Subject::City, self.now)?, follows);
@@ -145,7 +150,8 @@ impl Plan<'_> {
 }
 
 impl Repository {
-    /// A report of damage sets the time of the last check to zero.
+    /// Whether damage was reported since the last check. Such a report resets the time of the last check to
+    /// zero.
     pub(crate) fn has_new_damage(&self) -> bool {
         self.status.damage.is_some() && self.status.done_at.get(&RepositoryTask::Check) == Some(&Timestamp(0))
     }
@@ -213,7 +219,8 @@ impl State {
             && self.backup_worker(key, now) == Some(node)
     }
 
-    /// The databases whose new log is shipped between their backups, each with the end of its newest snapshot.
+    /// The databases whose new WAL or binlog is shipped between their backups, each with the end time of its
+    /// newest snapshot.
     pub fn log_shipments(&self, key: &RepositoryKey, now: Timestamp) -> Vec<(ResourceId, Timestamp)> {
         let Some(history) = self.backup_history(key) else { return Vec::new() };
         let saved = self.project_standings(key, now).into_iter();
@@ -233,7 +240,8 @@ impl State {
         let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
         let is_writable = !target.settings.is_paused;
         let Some(repository) = self.backups.repositories.get(key) else {
-            // Otherwise the first backup claims the repository.
+            // A repository is normally claimed by its first backup. While backups are on hold, a listing
+            // claims it instead.
             return Vec::from_iter(self.backup_hold(&key.target).map(|_| RepositoryTask::Index));
         };
         let status = &repository.status;

@@ -41,7 +41,8 @@ fn retained<'a>(
     settings.retention.retained(&ranges, settings.every_ms(), now).into_iter().map(|it| own[it]).collect()
 }
 
-/// The broken snapshots that are given up. The delay lets an administrator bring lost files back, or extract the remaining data.
+/// The broken snapshots that are now given up. They are kept for a while first, so that an administrator can
+/// bring lost files back or extract the remaining data.
 fn abandoned(history: &BackupHistory<'_>, now: Timestamp) -> Vec<Digest> {
     let repository = history.repository;
     let is_replaced = |entry: &CatalogEntry| {
@@ -86,7 +87,7 @@ impl State {
         for subject in history.objects().into_iter().map(|it| it.subject).filter(|it| !has_ended(*it)) {
             let mut own = retained(&history, subject, settings, now);
             let last = history.entries(subject).last().copied();
-            // A volume that was attached continues in its VM's backups.
+            // A volume that has since been attached to a VM is now saved in that VM's backups.
             if last.is_some_and(|it| it.backup.item.subject != subject) {
                 own.retain(|it| !is_past(it.backup.at));
             }
@@ -106,7 +107,8 @@ impl State {
             );
         }
         let kept: BTreeSet<Digest> = kept.into_iter().map(|it| it.snapshot).collect();
-        // An ancestor that still writes is alive, and expires its own backups.
+        // If the city that this one was rebuilt from still writes backups, it is alive and expires them
+        // itself.
         let own = history.repository.catalog.values().filter(|entry| {
             self.backups.lineage.ancestor(entry.backup.city).is_none_or(|it| entry.backup.at <= it.rebuilt_at)
         });

@@ -25,7 +25,7 @@ impl State {
         })
     }
 
-    /// An object as a backup would name it now. None: it is deleted, or of a kind without backups.
+    /// An object as a backup would name it now; `None` if it is deleted, or of a kind without backups.
     pub fn saved_object(&self, subject: Subject) -> Option<SavedObject> {
         let mut uses = Vec::new();
         let kind = match subject {
@@ -188,7 +188,7 @@ impl State {
             Subject::Project(id) => self.tenancy.projects.get(&id).map(|it| it.created_at),
             _ => None,
         };
-        // A corrected clock leaves creation times in the future.
+        // Ignore a creation time in the future, which a clock correction can leave behind.
         at.filter(|at| *at <= self.time).unwrap_or_default()
     }
 }

@@ -40,9 +40,9 @@ pub struct RestoreQuery<'a> {
     pub name: &'a str,
     /// The projects to search, deleted ones too.
     pub projects: &'a [ProjectId],
-    /// None: the newest point.
+    /// `None` selects the newest restore point.
     pub to: Option<Timestamp>,
-    /// None: any target.
+    /// `None` accepts any target.
     pub from: Option<&'a Name>,
 }
 
@@ -67,7 +67,7 @@ impl<'a> BackupHistory<'a> {
         self.series.get(&subject).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Those of [`Self::entries`] that are not known to lack data.
+    /// The subset of [`Self::entries`] that is not known to lack data.
     pub fn intact(&self, subject: Subject) -> Vec<&'a CatalogEntry> {
         self.entries(subject).iter().copied().filter(|it| self.is_intact(it)).collect()
     }
@@ -76,7 +76,7 @@ impl<'a> BackupHistory<'a> {
         !self.repository.is_broken(&entry.snapshot)
     }
 
-    /// Each object, as its newest backup names it.
+    /// All objects, each under the name in its newest backup.
     pub fn objects(&self) -> Vec<&'a SavedObject> {
         self.series.iter().filter_map(|(subject, all)| object_in(all.last().copied()?, *subject)).collect()
     }
@@ -115,7 +115,8 @@ impl<'a> BackupHistory<'a> {
         last_until(self.state.time.plus_ms(HOUR_MS)).or_else(|| last_until(Timestamp(u64::MAX)))
     }
 
-    /// The last point of a deleted project that has a service, if its newest point has none.
+    /// If a deleted project's newest restore point has no services, returns its last restore point that has
+    /// one.
     fn before_emptying(&self, newest: &RestorePoint<'_>) -> Option<RestorePoint<'a>> {
         let owner = self.key.owner();
         let deleted_at =
@@ -129,7 +130,7 @@ impl<'a> BackupHistory<'a> {
         self.point(owner, Some(ends.max().filter(|at| *at < newest.at)?))
     }
 
-    /// None: a backup that the object needs is missing or broken.
+    /// Returns `None` if a backup that the object needs is missing or broken.
     pub(super) fn point_in(
         &self,
         entry: &'a CatalogEntry,
@@ -142,7 +143,8 @@ impl<'a> BackupHistory<'a> {
         let (object, mut at) = (object_in(entry, subject)?, entry.backup.at.min(to));
         let mut used = Vec::new();
         if entry.backup.item.kind == SavedKind::Project {
-            // An application without files is as recent as its databases.
+            // An application without files has no backup of its own, so its restore point is as recent as its
+            // databases.
             let points =
                 object.uses.iter().map(|it| self.point(*it, Some(to))).collect::<Option<Vec<_>>>()?;
             at = points.iter().map(|it| it.at).max().unwrap_or(at);
@@ -162,7 +164,8 @@ impl<'a> BackupHistory<'a> {
         })
     }
 
-    /// The newest chain of a database that covers the instant, or the nearest backup of a share.
+    /// The backup to restore together with an application at time `at`: for a database the newest chain that
+    /// covers that time, for a share the nearest backup.
     fn companion(&self, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
         let mut entries = self.intact(subject).into_iter();
         match self.entries(subject).first()?.backup.chain {
@@ -171,7 +174,8 @@ impl<'a> BackupHistory<'a> {
         }
     }
 
-    /// The project's next backup while the object existed, or else its previous one.
+    /// The project backup that supplies an object's settings: the next one made while the object existed, or
+    /// else the previous one.
     fn settings(&self, entry: &'a CatalogEntry, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
         if entry.backup.item.subject == self.key.owner() {
             return Some(entry);
@@ -189,7 +193,7 @@ fn object_in(entry: &CatalogEntry, subject: Subject) -> Option<&SavedObject> {
 }
 
 impl State {
-    /// None: there is no such repository, or its project is erased.
+    /// Returns `None` if the repository does not exist or its project is erased.
     pub fn backup_history(&self, key: &RepositoryKey) -> Option<BackupHistory<'_>> {
         let is_erased = key.project.is_some_and(|it| self.residency.erasures.contains_key(&it));
         let (key, repository) = self.backups.repositories.get_key_value(key).filter(|_| !is_erased)?;
@@ -223,7 +227,8 @@ impl State {
             .collect()
     }
 
-    /// The point that answers a request for a restore. Among targets the newest point wins; among namesakes none does.
+    /// Resolves a restore request to a restore point. Among targets the newest point wins; if several objects
+    /// match the name, the request is ambiguous.
     pub fn restore_point(&self, query: &RestoreQuery<'_>) -> Result<RestorePoint<'_>, Unresolved<'_>> {
         let histories = query.projects.iter().flat_map(|it| self.backup_histories(*it));
         let (mut points, mut missing) = (Vec::<RestorePoint<'_>>::new(), Unresolved::NoBackup);

@@ -10,7 +10,8 @@ use scp_model::{
 use super::RestorePoint;
 use crate::State;
 
-/// The sample is large enough to reach every service in each target within a quarter.
+/// Test restores sample enough services to cover every service in each target within this many weeks, a
+/// quarter of a year.
 const ROTATION_WEEKS: usize = 13;
 const SAMPLE_MIN: usize = 3;
 
@@ -21,8 +22,8 @@ struct Candidate<'a> {
 }
 
 impl State {
-    /// The test restores that are due: failed ones after a day, then the services whose proof is the oldest. A target's first
-    /// day is left to its first backups.
+    /// The test restores that are due: first failed ones after a day, then the services that were tested
+    /// longest ago. None runs on a target's first day, which is left to its first backups.
     pub fn proofs_due(&self, now: Timestamp) -> Vec<RestorePoint<'_>> {
         let all = self.tenancy.projects.keys().flat_map(|it| self.proof_candidates(*it, now));
         let (mut failed, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.failed_at.is_some());
@@ -35,7 +36,8 @@ impl State {
         failed.into_iter().chain(others).map(|it| it.point).collect()
     }
 
-    /// An application's proof covers its shares and databases.
+    /// The services of a project that can be test-restored. An application's test also covers its shares and
+    /// databases.
     fn proof_candidates(&self, project: ProjectId, now: Timestamp) -> Vec<Candidate<'_>> {
         let services = self.backup_services(project);
         let apps = services.iter().filter(|it| it.kind == SavedKind::App);

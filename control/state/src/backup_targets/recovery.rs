@@ -17,10 +17,10 @@ use scp_model::{
 use super::{BackupHistory, RestorePoint};
 use crate::State;
 
-/// A listing that fails once may have met a short outage.
+/// Listing attempts before giving up: a single failure may be a short outage.
 const LISTINGS_MAX: u32 = 2;
 
-/// An image, volume or database.
+/// An image, volume or database whose data is lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostObject {
     pub subject: Subject,
@@ -43,7 +43,7 @@ pub struct ChosenBackup {
     pub repository: RepositoryKey,
     pub entry: CatalogEntry,
     pub at: Timestamp,
-    /// The application whose files define the instant.
+    /// The application whose files determine the point in time to restore to.
     pub app: Option<Subject>,
     /// The object's newest restore point in any target, if it is later.
     pub later: Option<Timestamp>,
@@ -85,7 +85,7 @@ impl<'a> Sources<'a> {
         })
     }
 
-    /// The newest point of an application that uses the store, and has lost its files.
+    /// The newest restore point of an application that uses this volume or database, and has lost its files.
     fn of_application(&self, store: Subject) -> Option<RestorePoint<'a>> {
         let state = self.state;
         let apps = state.resources_in(self.project?, Kind::App).map(|it| Subject::Resource(it.key()));
@@ -133,13 +133,15 @@ impl<'a> Sources<'a> {
             let all = broken.map(|it| it.backup.at).chain(status.and_then(|it| it.vanished_at));
             all.filter(|at| *at > newest.at && limit.is_none_or(|to| *at <= to)).max()
         };
-        // One unusable backup sets all stores of an application back.
+        // One unusable backup moves all of an application's volumes and databases back to an earlier restore
+        // point.
         let vanished =
             self.state.stores_of(backup.app.unwrap_or(subject)).into_iter().filter_map(unusable).max();
         Some(ChosenBackup { later, vanished, ..backup })
     }
 
-    /// A repository whose listing can change the choice. An unreachable target counts only if it is known to be needed.
+    /// Returns a repository that has not been listed yet and could change the choice of backup. An
+    /// unreachable target counts only if it is known to be needed.
     fn unlisted(&self, chosen: Option<&RepositoryKey>) -> Option<&RepositoryKey> {
         let state = self.state;
         let first = self.choice.from.as_ref().or(state.backups.lineage.recovery.as_ref());
@@ -207,7 +209,8 @@ impl State {
         failure.filter(|it| it.count >= LISTINGS_MAX)
     }
 
-    /// Whether a repository is as the lost city has left it: with its locks, and perhaps with files that an intruder has deleted.
+    /// Whether a repository is still as the lost city left it: with that city's locks, and perhaps with files
+    /// that an intruder has deleted.
     pub fn is_inherited(&self, key: &RepositoryKey) -> bool {
         let known = self.backups.lineage.ancestors.last().zip(self.backups.targets.get(&key.target));
         !self.is_listed(key)
@@ -233,7 +236,7 @@ impl State {
         }
     }
 
-    /// Whether the recovery has begun to fill a volume or database.
+    /// Whether the recovery has started to restore a volume or database.
     fn is_being_recovered(&self, key: ResourceKey) -> bool {
         let Some(recovery) = self.running_recovery() else { return false };
         if key.kind == Kind::Volume {

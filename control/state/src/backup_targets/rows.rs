@@ -34,7 +34,8 @@ impl BackupTables {
         lineage.into_iter().chain(targets).chain(repositories)
     }
 
-    /// Whether the row is new, and follows the row of its target or repository.
+    /// Inserts a row. Returns whether the row is new and the row of its target or repository is already
+    /// there.
     pub(crate) fn insert(&mut self, row: BackupRow) -> bool {
         let repositories = &mut self.repositories;
         match row {

@@ -14,7 +14,7 @@ use scp_model::{
 use super::{bridged, invalid, network::subnets};
 use crate::State;
 
-/// Addresses of one port.
+/// Maximum number of addresses of one port.
 const ADDRESSES_MAX: usize = 32;
 
 /// The subnets of a network, grouped by address family. Within a family the oldest is first.
@@ -114,7 +114,7 @@ fn exact(
     Ok(addresses)
 }
 
-/// Whether something may have its former address again.
+/// Whether a former address is still free in the subnet, so that it can be assigned again.
 pub(super) fn is_available(state: &State, subnet: &Subnet, address: IpAddr) -> bool {
     is_free(state, subnet, address).is_ok() && bridged::refusal(state, subnet.network, address).is_none()
 }
@@ -143,7 +143,8 @@ fn next_address(state: &State, subnet: &Subnet, taken: &BTreeSet<IpAddr>) -> Res
     let mut addresses = places.clone().flatten().filter_map(|place| range.nth(place));
     addresses.find(|at| !given.contains_key(&(network, *at)) && !taken.contains(at)).ok_or_else(|| {
         let size: u128 = places.map(|places| places.end() - places.start() + 1).sum();
-        // Released versions count one more, and the audit chain hashes the number.
+        // Keep the limit one too high, as released versions compute it, because the audit chain hashes this
+        // number.
         let limit = u64::try_from(size + u128::from(whole.is_some())).unwrap_or(u64::MAX);
         Rejection::LimitReached { what: format!("addresses of {range}"), limit }
     })

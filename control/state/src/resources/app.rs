@@ -26,7 +26,7 @@ use crate::{
     limits::{COMMAND_BYTES_MAX, CRON_JOBS_MAX, RELEASES_MAX, SEALED_TEMPLATE_BYTES_MAX, TEMPLATE_BYTES_MAX},
 };
 
-/// In MiB: a web server with one process, and a large Java heap.
+/// Allowed memory, from a single-process web server to a large Java heap.
 const MEMORY_MIB: std::ops::RangeInclusive<u64> = 64..=65_536;
 const VCPUS: std::ops::RangeInclusive<u64> = 1..=64;
 const MOUNTS_MAX: usize = 32;
@@ -65,7 +65,8 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
     Ok(App { network, groups, site, ..asked })
 }
 
-/// What a project's quota counts. The further instances of a rollout, builds and tasks do not count.
+/// The resources that count towards a project's quota. The extra instances of a rollout, builds and tasks do
+/// not count.
 pub(super) fn takes(app: &App) -> Resources {
     Resources {
         memory_mib: app.template.total_memory_mib().saturating_mul(app.scale.max.into()),
@@ -102,11 +103,11 @@ pub(super) fn restored(
             None => invalid(word, "that the application used is deleted: push the package again"),
         });
     }
-    // A rollout that the deletion cancelled begins again, and needs its runtime.
+    // The deletion cancelled a rollout that now starts again, so check that its runtime still exists.
     program(state, &app.template.program)?;
     persistence(state, key.id, &app.template)?;
     app.site = site::restored(state, key, project, app.site);
-    // Another application may have taken its name in the catalog.
+    // Drop the publication, because another application may have taken its name in the catalog.
     app.publication = None;
     Ok(app)
 }
@@ -240,7 +241,7 @@ fn mounts(state: &State, asked: &Template) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Two applications would merge their packages into the same files.
+/// Checks that no two applications would merge their packages into the same files.
 fn persistence(state: &State, app: ResourceId, asked: &Template) -> Result<(), Rejection> {
     let Some(asked) = &asked.persistence else { return Ok(()) };
     if !state.is_share_in_use(asked.share) {

@@ -10,7 +10,7 @@ use scp_model::{
 };
 
 const FIELD: &str = "services";
-/// In MiB. runc needs some of it to start a process.
+/// Allowed memory of a service. runc needs some of it to start a process.
 const MEMORY_MIB: std::ops::RangeInclusive<u64> = 32..=65_536;
 const MOUNTS_MAX: usize = 64;
 

@@ -16,7 +16,7 @@ use crate::{
     limits::{MESSAGE_BYTES_MAX, PATH_BYTES_MAX},
 };
 
-/// What is saved where stays: other backups are another schedule.
+/// A schedule's source and destination cannot change; other backups need another schedule.
 pub(super) fn schedule(
     state: &State,
     draft: &Draft<'_>,
@@ -100,7 +100,7 @@ impl State {
         })
     }
 
-    /// Whether there is anything in a volume that could be saved.
+    /// Whether a volume contains anything that could be saved.
     pub fn is_written(&self, volume: ResourceId) -> bool {
         self.storage
             .volumes

@@ -27,7 +27,8 @@ impl State {
         self.spec_of::<Network>(network)?.external
     }
 
-    /// The port that a VM's floating IP leads to unless a request names one. A bridged port cannot have one, so it comes last.
+    /// The port that a VM's floating IP leads to unless a request names a port. Bridged ports cannot have a
+    /// floating IP, so they come last.
     pub fn port_for_floating_ip(&self, vm: VmId) -> Option<ResourceId> {
         let first = self.ports_of(vm).min_by_key(|(_, port)| self.bridged_to(port.network).is_some());
         first.map(|(port, _)| port.id)

@@ -19,7 +19,7 @@ use crate::{
     feasibility::{Room, shortage},
 };
 
-/// What a password is checked against: 133 characters at PostgreSQL, 41 at MySQL.
+/// Maximum length of a password verifier, which has 133 characters in PostgreSQL and 41 in MySQL.
 const VERIFIER_BYTES_MAX: usize = 512;
 
 pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Result<Database, Rejection> {
@@ -81,8 +81,8 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     Ok(Database { network, addresses, outside, ..asked })
 }
 
-/// Each member grows on the node where it is. The reserve for test restores is not required: a database that runs out of space or
-/// memory matters more.
+/// Checks that each member can grow on its current node. The reserve for test restores is not required,
+/// because keeping a database from running out of space or memory matters more.
 fn has_room_to_grow(
     state: &State,
     id: ResourceId,
@@ -110,7 +110,8 @@ fn has_room_to_grow(
     })
 }
 
-/// Any other change would change the platform's password, or lose the key of the backups.
+/// Checks a change of the encryption. Any change not allowed here would alter the platform's password, or
+/// lose the key of the backups.
 fn encryption_fits(state: &State, before: Option<&Database>, asked: Encryption) -> Result<(), Rejection> {
     match (before.map(|before| before.encryption), asked) {
         (None, Encryption::Off) | (Some(Encryption::Converted), Encryption::Wrapped(_)) => Ok(()),
@@ -122,7 +123,8 @@ fn encryption_fits(state: &State, before: Option<&Database>, asked: Encryption) 
     }
 }
 
-/// Only their size: which settings there are may differ between releases, so the API and the members check that.
+/// Checks only the size of the settings. Their names and values are checked by the API and the members,
+/// because the valid settings differ between releases.
 fn settings_fit(asked: &Database) -> Result<(), Rejection> {
     const BYTES_MAX: usize = 4 << 10;
     let settings = asked.settings.iter().map(|(name, value)| name.len() + value.len());
@@ -132,10 +134,10 @@ fn settings_fit(asked: &Database) -> Result<(), Rejection> {
     }
 }
 
-/// Ranges from which one database is reached.
+/// Maximum number of source ranges of one database.
 const RANGES_MAX: usize = 100;
 
-/// An address that was given stays, whoever may come.
+/// Completes a database's external access. An assigned address stays, even if the allowed sources change.
 fn outside(state: &State, before: Option<&Outside>, asked: &Outside) -> Result<Outside, Rejection> {
     if asked.from.len() > RANGES_MAX {
         return Err(Rejection::LimitReached { what: "ranges".into(), limit: RANGES_MAX as u64 });
@@ -178,7 +180,7 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
     }
 }
 
-/// What a project's quota counts: what is stored, once.
+/// The resources that count towards a project's quota. Storage counts only once.
 pub(crate) fn takes(database: &Database) -> Resources {
     let (members, each) = (u64::from(database.members), database.resources);
     Resources {

@@ -11,9 +11,9 @@ use scp_model::{
 use super::{Draft, bridged, forward, invalid};
 use crate::State;
 
-/// Linux names interfaces with at most so many bytes.
+/// Linux's limit on the length of an interface name.
 const INTERFACE_BYTES_MAX: usize = 15;
-/// Ranges that are excluded of one external network.
+/// Maximum number of excluded ranges in one external network.
 const EXCLUDED_MAX: usize = 1_000;
 
 pub(super) fn network(
@@ -79,7 +79,7 @@ pub(super) fn floating_ip(
     Ok(FloatingIp { address: Some(address), fixed_address, ..asked })
 }
 
-/// That a floating address can lead to a port.
+/// Checks that a floating IP can lead to the port.
 pub(super) fn can_be_reached(state: &State, draft: &Draft<'_>, port: ResourceId) -> Result<(), Rejection> {
     let key = ResourceKey { kind: Kind::Port, id: port };
     let known = state.resources.get(&key).filter(|port| port.project == draft.project);
@@ -116,7 +116,7 @@ pub(super) fn free_address(
 ) -> Result<Ipv4Addr, Rejection> {
     let network = state.spec_of::<ExternalNetwork>(external).expect("what it uses was found");
     let range = network.range;
-    // Of the smallest ranges each address is one of a host.
+    // In the smallest ranges, every address is a host address.
     let is_edge = |at: IpAddr| range.prefix() < 31 && (at == range.first() || at == range.last());
     let of_server = |at: IpAddr| {
         state

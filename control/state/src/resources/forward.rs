@@ -18,10 +18,10 @@ use scp_model::{
 use super::{Draft, external::can_be_reached, invalid};
 use crate::State;
 
-/// Of one address: far more than one has services, and few enough to be read.
+/// Maximum forwards per address: far more than a host has services, yet few enough to read.
 const FORWARDS_MAX: usize = 200;
 
-/// That an address leads to one VM as a whole, or forwards ports to such as one router reaches.
+/// Checks that a floating IP leads entirely to one VM, or forwards ports to VMs that one router reaches.
 pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Result<(), Rejection> {
     if asked.forwards.is_empty() {
         return Ok(());
@@ -58,13 +58,14 @@ pub(super) fn check(state: &State, draft: &Draft<'_>, asked: &FloatingIp) -> Res
     }
 }
 
-/// Networks in which it forwards.
+/// The networks into which a floating IP forwards.
 fn networks(state: &State, floating: &FloatingIp) -> BTreeSet<ResourceId> {
     let ports = floating.forwards.iter().filter_map(|forward| state.spec_of::<Port>(forward.port));
     ports.map(|port| port.network).collect()
 }
 
-/// A floating address that forwards to several networks of a router, of which only `left` would stay joined.
+/// Finds a floating IP that forwards to several of a router's networks, and would break if only the networks
+/// in `left` stayed joined.
 pub(super) fn parted<'a>(
     state: &'a State,
     before: &BTreeSet<ResourceId>,
@@ -79,13 +80,13 @@ pub(super) fn parted<'a>(
 }
 
 impl State {
-    /// What joins a network to others: its router, or nothing but itself.
+    /// The network's router, or the network itself if it has none.
     pub fn joined_by(&self, network: ResourceId) -> ResourceKey {
         let alone = ResourceKey { kind: Kind::Network, id: network };
         self.router_of(network).map_or(alone, |(router, _)| router.key())
     }
 
-    /// Floating addresses that forward to a port of a VM, with what they forward to it.
+    /// The floating IPs that forward to a port of a VM, each with its forward.
     pub fn forwarded_by(&self, port: ResourceId) -> impl Iterator<Item = (&Resource, &PortForward)> {
         let id = ResourceId::from_u128;
         let by = self.derived.resources.forwarded_by.range((port, id(0))..=(port, id(u128::MAX)));
@@ -99,7 +100,7 @@ impl State {
         })
     }
 
-    /// Floating addresses that forward ports, each with what joins the networks of their VMs.
+    /// The floating IPs that forward ports, each with the router or network that joins their VMs.
     pub fn forwarding(&self) -> impl Iterator<Item = (ResourceKey, &Resource, &FloatingIp)> {
         self.each::<FloatingIp>().filter_map(|(resource, floating)| {
             let network = self.spec_of::<Port>(floating.forwards.first()?.port)?.network;
@@ -107,8 +108,8 @@ impl State {
         })
     }
 
-    /// The node by which clients from outside come to something that each node could lead them to: a database, a VIP port,
-    /// or networks whose ports are forwarded. Those that can run VMs have all that it takes.
+    /// The node through which external clients reach a database, a VIP port, or networks with forwarded
+    /// ports. Any node that can run VMs could serve them.
     pub fn entrance(&self, to: ResourceId) -> Option<NodeId> {
         let draw = |node: NodeId| node.0 ^ (to.0.as_u128() as u64);
         let up = self.nodes.values().filter(|node| node.is_up());

@@ -17,27 +17,27 @@ use super::database;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ResourceIndex {
-    /// How many of each kind a project has; no entry: none.
+    /// How many resources of each kind a project has; no entry means none.
     pub counts: OrdMap<(ProjectId, Kind), u64>,
-    /// What is used, and by whom.
+    /// Dependencies, as pairs of a resource and another resource that uses it.
     pub users: OrdSet<(ResourceKey, ResourceKey)>,
-    /// What is deleted with a VM.
+    /// Resources that are deleted with a VM.
     pub made_for: OrdSet<(VmId, ResourceKey)>,
     /// Ports that VMs are connected to, in the order of their ids.
     pub ports_of: OrdSet<(VmId, ResourceId)>,
     /// Numbers of networks and routers.
     pub numbers: OrdMap<NetNumber, ResourceKey>,
-    /// Addresses within each network: of a port, or of the subnet whose gateway it is.
+    /// The addresses in each network, each with its port, or with the subnet whose gateway it is.
     pub addresses: OrdMap<(ResourceId, IpAddr), ResourceKey>,
     /// Hardware addresses within each network.
     pub macs: OrdMap<(ResourceId, Mac), ResourceId>,
     /// Floating addresses within each external network, and those of databases.
     pub floating: OrdMap<(ResourceId, Ipv4Addr), ResourceId>,
-    /// The floating address that leads to a port.
+    /// The floating IP that leads to a port.
     pub floating_of: OrdMap<ResourceId, ResourceId>,
-    /// Ports to which ports of floating addresses lead, each with these addresses.
+    /// Pairs of a port and a floating IP that forwards to it.
     pub forwarded_by: OrdSet<(ResourceId, ResourceId)>,
-    /// Volumes of each VM, the one that it boots from first.
+    /// The volumes of each VM, the boot volume first.
     pub volumes_of: OrdSet<(VmId, bool, ResourceId)>,
     /// Volumes that need an image.
     pub volumes_from: OrdSet<(ImageId, ResourceId)>,
@@ -45,18 +45,18 @@ pub struct ResourceIndex {
     pub hosts: OrdSet<(String, Option<String>, ResourceKey)>,
     /// Labels below the city's domain.
     pub subdomains: OrdMap<String, ResourceKey>,
-    /// What volumes and databases take of a project's quota; no entry: nothing.
+    /// Quota used by each project's volumes and databases; no entry means none.
     pub takes: OrdMap<ProjectId, Resources>,
-    /// The requested members of all databases of each project that has any.
+    /// The number of requested database members in each project that has any.
     pub members: OrdMap<ProjectId, u64>,
     /// The entries of the trash, by when they expire.
     pub trash: OrdSet<(Timestamp, ResourceKey)>,
-    /// The same by project, and by when they were deleted.
+    /// The entries of the trash by project, and by when they were deleted.
     pub trash_of: OrdSet<(ProjectId, Timestamp, ResourceKey)>,
 }
 
 impl ResourceIndex {
-    /// An error: something of it is given twice.
+    /// Adds a resource to the index. Fails if one of its unique values is already taken.
     pub fn add(&mut self, resource: &Resource) -> Result<(), String> {
         let key = resource.key();
         self.volumes_from.extend(resource.images().map(|image| (image, key.id)));
@@ -230,13 +230,13 @@ fn share_address(volume: &Volume) -> Option<(ResourceId, IpAddr)> {
     share.network.zip(share.address.map(IpAddr::V4))
 }
 
-/// Its address outside, and in which network that is.
+/// The database's external network and address.
 fn outside(database: &Database) -> Option<(ResourceId, Ipv4Addr)> {
     let outside = database.outside.as_ref()?;
     outside.external.zip(outside.address)
 }
 
-/// What a resource takes of its project's quota, beside being one.
+/// The quota that a resource uses, in addition to counting as one of its kind.
 pub(super) fn takes_of(spec: &Spec) -> Resources {
     match spec {
         Spec::Volume(volume) => Resources { disk_mib: volume.size_mib, ..Resources::default() },

@@ -20,15 +20,15 @@ use scp_model::{
 use super::{Draft, bridged, invalid};
 use crate::State;
 
-/// RFC 1918 and RFC 4193.
+/// The private address ranges (RFC 1918 and RFC 4193).
 const PRIVATE: [&str; 4] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
-/// Address pairs of one port, as in Neutron.
+/// Maximum address pairs of one port, as in Neutron.
 const PAIRS_MAX: usize = 10;
-/// Routes of one router, as in Neutron.
+/// Maximum routes of one router, as in Neutron.
 const ROUTES_MAX: usize = 30;
 
 impl State {
-    /// Why guests in these networks may not use a range, if they may not.
+    /// Why guests in these networks may not use a range; `None` if they may.
     pub fn outside_reason(&self, networks: &BTreeSet<ResourceId>, range: IpRange) -> Option<String> {
         if networks.iter().flat_map(|id| self.subnets_of(*id)).any(|subnet| subnet.range.covers(range)) {
             return None;
@@ -78,7 +78,8 @@ pub(super) fn pair_refusal(
         let kind = owner.spec.kind().word();
         return Some(format!("the platform has {} for {kind} {}", pair.range.first(), owner.name));
     }
-    // A MAC and an IPv6 address are delivered by a table, so each has one place. ARP finds the holder of an IPv4 address.
+    // A MAC or an IPv6 address is delivered by a static table, so only one port may have it. An IPv4 address
+    // may be shared, because ARP finds its current holder.
     let is_local =
         address.is_some_and(|at| at.is_ipv6() && state.subnets_of(network).any(|it| it.range.contains(at)));
     let collides = |other: &AddressPair| {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::State;
 
-/// Each range is a firewall rule.
+/// Maximum number of allowed source ranges, limited because each becomes a firewall rule.
 const RANGES_MAX: usize = 100;
 
 pub(super) fn export(state: &State, draft: &Draft<'_>, asked: IscsiExport) -> Result<IscsiExport, Rejection> {
@@ -75,7 +75,8 @@ impl State {
             && !self.is_closed_by_restore(volume)
     }
 
-    /// Whether a volume is incomplete, or the failure of its restore would still delete it with its clients' writes.
+    /// Whether clients must be kept from a volume because of a restore: its data is incomplete, or a failure
+    /// of the restore would delete it with their writes.
     pub fn is_closed_by_restore(&self, id: ResourceId) -> bool {
         self.fill_of(id).is_some()
             || self.is_reverting(id)

@@ -42,23 +42,24 @@ use scp_model::{
 
 use crate::{NameScope, State, Usage};
 
-/// A resource that is asked for, or its change.
+/// A request to create or change a resource.
 pub(crate) struct Draft<'a> {
     pub(crate) id: ResourceId,
     pub(crate) project: Option<ProjectId>,
     pub(crate) name: &'a Name,
-    /// What it is now; none: it is new.
+    /// The current spec; `None` if the resource is new.
     pub(crate) before: Option<&'a Spec>,
 }
 
 impl<'a> Draft<'a> {
-    /// Its own spec before the change.
+    /// The resource's own spec before the change.
     fn own<T: Of>(&self) -> Option<&'a T> {
         self.before.and_then(T::of)
     }
 }
 
-/// Checks what is asked for, and decides what it leaves open. What was decided once stays.
+/// Validates the requested spec, and assigns the values that it leaves open. Values that were assigned
+/// earlier are retained.
 pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<Spec, Rejection> {
     for used in spec.uses() {
         let known = state.resources.get(&used);
@@ -91,7 +92,7 @@ pub(crate) fn complete(state: &State, draft: &Draft<'_>, spec: Spec) -> Result<S
     }
 }
 
-/// Why a resource cannot be deleted, beside that another one uses it.
+/// Why a resource cannot be deleted, other than being used by another resource.
 pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
     match &resource.spec {
         Spec::Subnet(it) => subnet::user_of(state, it),
@@ -121,7 +122,7 @@ pub(crate) fn held_by(state: &State, resource: &Resource) -> Option<String> {
     }
 }
 
-/// That a project may have so much more.
+/// Checks that the project's quota allows the additional resources.
 pub fn quota_suffices(state: &State, project: Option<ProjectId>, asked: Resources) -> Result<(), Rejection> {
     let Some(project) = project.and_then(|project| state.tenancy.projects.get(&project)) else {
         return Ok(());
@@ -132,7 +133,7 @@ pub fn quota_suffices(state: &State, project: Option<ProjectId>, asked: Resource
         (QuotaResource::MemoryMib, limit.memory_mib, used.memory_mib, asked.memory_mib),
         (QuotaResource::DiskMib, limit.disk_mib, used.disk_mib, asked.disk_mib),
     ];
-    // Nothing more is asked for where the quota may be below what is in use.
+    // Ignore resources that do not grow: their quota may be below the current usage.
     let mut over =
         rows.into_iter().filter(|(_, limit, used, asked)| *asked > 0 && used.saturating_add(*asked) > *limit);
     match over.next() {
@@ -148,7 +149,7 @@ fn invalid(field: &str, why: impl Into<String>) -> Rejection {
 }
 
 impl State {
-    /// What was asked for, of a resource whose kind is known.
+    /// The spec of a resource whose kind is known.
     pub fn spec_of<T: Of>(&self, id: ResourceId) -> Option<&T> {
         T::of(&self.resources.get(&ResourceKey { kind: T::KIND, id })?.spec)
     }
@@ -158,18 +159,18 @@ impl State {
         self.resources_and_trash_of(kind).filter(|resource| !resource.is_trashed())
     }
 
-    /// The same with those in the trash.
+    /// All resources of a kind, including those in the trash.
     pub fn resources_and_trash_of(&self, kind: Kind) -> impl Iterator<Item = &Resource> {
         let key = |id: u128| ResourceKey { kind, id: ResourceId::from_u128(id) };
         self.resources.range(key(0)..=key(u128::MAX)).map(|(_, resource)| &**resource)
     }
 
-    /// The same with what was asked for.
+    /// All resources of a kind that are in use, each with its typed spec.
     pub fn each<T: Of>(&self) -> impl Iterator<Item = (&Resource, &T)> {
         self.resources_of(T::KIND).filter_map(|resource| Some((resource, T::of(&resource.spec)?)))
     }
 
-    /// Resources that use it.
+    /// The resources that use `used`.
     pub fn users_of(&self, used: ResourceKey) -> impl Iterator<Item = &Resource> {
         let least = ResourceKey { kind: Kind::ALL[0], id: ResourceId::from_u128(0) };
         let from = (Bound::Included((used, least)), Bound::Unbounded);
@@ -177,7 +178,7 @@ impl State {
         users.filter_map(|(_, by)| self.resources.get(by).map(|resource| &**resource))
     }
 
-    /// By name or id, among those of one owner.
+    /// Finds a resource of one owner by name or id.
     pub fn find_resource(&self, kind: Kind, owner: Option<ProjectId>, name_or_id: &str) -> Option<&Resource> {
         let get = |id| self.resources.get(&ResourceKey { kind, id }).map(|resource| &**resource);
         let by_id = ResourceId::from_str(name_or_id).ok().and_then(get);
@@ -190,7 +191,7 @@ impl State {
         })
     }
 
-    /// Ports that a VM is connected to, with what was asked for.
+    /// The ports that a VM is connected to, each with its spec.
     pub fn ports_of(&self, vm: VmId) -> impl Iterator<Item = (&Resource, &scp_model::network::spec::Port)> {
         let id = ResourceId::from_u128;
         let ports = self.derived.resources.ports_of.range((vm, id(0))..=(vm, id(u128::MAX)));
@@ -200,7 +201,7 @@ impl State {
         })
     }
 
-    /// How many of a kind a project may have.
+    /// How many resources of a kind a project may have.
     pub fn quota_of(&self, project: ProjectId, kind: Kind) -> u64 {
         let default = match kind {
             // The default of release 0.3.
@@ -210,7 +211,7 @@ impl State {
         self.tenancy.resource_quotas.get(&(project, kind)).copied().unwrap_or(default)
     }
 
-    /// A project's usage without that of its proofs.
+    /// A project's quota usage, excluding the temporary objects of its test restores.
     pub(crate) fn charged_usage(&self, project: ProjectId) -> Usage {
         let mut usage = self.usage_of(project);
         for subject in self.proof_objects(project) {
@@ -229,7 +230,7 @@ impl State {
         usage
     }
 
-    /// How many of a kind a project has.
+    /// How many resources of a kind a project has.
     pub fn count_of(&self, project: ProjectId, kind: Kind) -> u64 {
         self.derived.resources.counts.get(&(project, kind)).copied().unwrap_or(0)
     }

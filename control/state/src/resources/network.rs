@@ -15,10 +15,10 @@ use scp_model::{
 use super::{Draft, bridged, forward, inside, invalid};
 use crate::State;
 
-/// Networks that one router joins.
+/// Maximum number of networks that one router joins.
 const NETWORKS_MAX: usize = 32;
 
-/// The next free number: beyond the last, and when there is none the first gap.
+/// The next free number: the one after the highest or, if there is none, the first gap.
 fn next_number(state: &State) -> Result<NetNumber, Rejection> {
     let given = &state.derived.resources.numbers;
     let last = given.get_max().map_or(0, |(number, _)| number.0);
@@ -36,7 +36,7 @@ pub(super) fn network(state: &State, draft: &Draft<'_>, asked: Network) -> Resul
     Ok(Network { number: Some(number.map_or_else(|| next_number(state), Ok)?), ..asked })
 }
 
-/// That a range has no address of another network behind the same router.
+/// Checks that a range does not overlap another network behind the same router.
 pub(super) fn no_overlap(
     state: &State,
     others: impl Iterator<Item = ResourceId>,
@@ -51,7 +51,6 @@ pub(super) fn no_overlap(
     }
 }
 
-/// Subnets of a network.
 pub(crate) fn subnets(state: &State, network: ResourceId) -> impl Iterator<Item = &Subnet> {
     state.users_of(ResourceKey { kind: Kind::Network, id: network }).filter_map(|user| Subnet::of(&user.spec))
 }
@@ -90,7 +89,8 @@ fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
         let is_usable = |id: ResourceId| {
             let port = state.spec_of::<Port>(id).filter(|it| it.network == subnet.network && it.vm.is_none());
             let resource = state.resources.get(&ResourceKey { kind: Kind::Port, id });
-            // A port that was created for a VM is deleted with it, even if it is detached.
+            // A port that was created for a VM cannot be a router interface, because it is deleted with that
+            // VM even if it is detached.
             resource.is_some_and(|it| it.made_for.is_none())
                 && !state.is_vip_port(id)
                 && !state.derived.instance_ports.contains_key(&id)
@@ -181,7 +181,6 @@ impl State {
         users.find_map(|user| Some((user, Router::of(&user.spec)?)))
     }
 
-    /// Subnets of a network.
     pub fn subnets_of(&self, network: ResourceId) -> impl Iterator<Item = &Subnet> {
         subnets(self, network)
     }

@@ -14,7 +14,8 @@ use scp_model::{
 
 use crate::State;
 
-/// A range that a tenant's network must not overlap: its router would take clients from there for its own guests.
+/// A range that a tenant's network must not overlap, because its router would mistake clients from that range
+/// for its own guests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RangeConflict {
     Servers(IpRange),
@@ -48,7 +49,7 @@ impl State {
         })
     }
 
-    /// The same for a subnet. One of a bridged network is part of the outside.
+    /// The conflict of a subnet's range, if any. A subnet of a bridged network is part of the outside.
     pub fn subnet_conflict(&self, subnet: &Subnet) -> Option<RangeConflict> {
         self.range_conflict(subnet.range).filter(|_| self.bridged_to(subnet.network).is_none())
     }

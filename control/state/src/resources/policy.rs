@@ -27,7 +27,7 @@ fn rules_by_id(group: &SecurityGroup, direction: RuleDirection) -> impl Iterator
 }
 
 impl State {
-    /// What the security groups of a port let in together.
+    /// The combined policy of a port's security groups.
     pub fn policy_of(&self, port: &Port) -> Policy {
         if port.options.has_no_port_security {
             return Policy { rules: everything() };
@@ -36,7 +36,8 @@ impl State {
         Policy { rules: groups.collect() }
     }
 
-    /// The connections that the security groups of a port let its guest start. None: all, as without any group.
+    /// The connections that a port's security groups let its guest open. `None` allows all, as without any
+    /// group.
     pub fn egress_of(&self, port: &Port) -> Option<Policy> {
         let mut rules = BTreeSet::new();
         for group in port.groups.iter().filter_map(|id| self.spec_of::<SecurityGroup>(*id)) {
@@ -57,7 +58,7 @@ impl State {
         groups.into_iter().map(|group| (group, self.members_of(group))).collect()
     }
 
-    /// The ingress rules of a security group; that members let each other in is one.
+    /// The ingress rules of a security group, including the one that lets members reach each other.
     pub(super) fn rules_of(&self, id: ResourceId) -> impl Iterator<Item = Rule> {
         let group = self.spec_of::<SecurityGroup>(id);
         let members = Rule { protocol: Protocol::Any, from: Source::Group(id) };

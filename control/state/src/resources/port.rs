@@ -14,9 +14,9 @@ use sha2::{Digest as _, Sha256};
 use super::{Draft, addresses, bridged, inside, invalid, vip};
 use crate::State;
 
-/// Groups of one port.
+/// Maximum number of security groups of one port.
 const GROUPS_MAX: usize = 16;
-/// Ports of one VM: as many network cards as guests are tested with.
+/// Maximum ports of one VM: as many NICs as guests are tested with.
 pub(crate) const PORTS_OF_VM_MAX: usize = 8;
 
 pub(super) fn port(state: &State, draft: &Draft<'_>, asked: Port) -> Result<Port, Rejection> {
@@ -85,14 +85,14 @@ fn check_options(state: &State, draft: &Draft<'_>, port: &Port) -> Result<(), Re
     inside::check_pairs(state, draft, port)
 }
 
-/// The hardware address that is asked for; else one that follows from the port's id.
+/// The requested MAC address, or else one derived from the port's id.
 fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>) -> Result<Mac, Rejection> {
     let is_free = |mac: &Mac| {
         !state.derived.resources.macs.contains_key(&(network, *mac))
             && !bridged::has_mac(state, network, *mac)
     };
     if let Some(asked) = asked {
-        // Bit 0 of the first byte: a group, not one card.
+        // Bit 0 of the first byte marks a multicast address.
         if asked[0] & 1 == 1 {
             return Err(invalid("mac", "is the address of a group, not of one card"));
         }
@@ -109,7 +109,7 @@ fn mac(state: &State, network: ResourceId, port: ResourceId, asked: Option<Mac>)
         let hash = Sha256::new().chain_update(b"port").chain_update(port.0.as_bytes());
         let hash: [u8; 32] = hash.chain_update(attempt.to_be_bytes()).finalize().into();
         let mut mac: Mac = *hash.first_chunk().expect("SHA-256 has 32 bytes");
-        // Locally administered, unicast.
+        // Make the address locally administered and unicast.
         mac[0] = (mac[0] & 0xfc) | 0x02;
         mac
     });

@@ -29,7 +29,7 @@ pub(crate) fn has(state: &State, project: ProjectId, kind: Kind, id: ResourceId)
     found.is_some_and(|it| it.project == Some(project) && !it.is_trashed())
 }
 
-/// Leaves open what an entry of the trash had of networks and security groups that are gone.
+/// Clears a trash entry's references to networks and security groups that are gone.
 pub(crate) fn forget_lost_networks(state: &State, project: ProjectId, spec: &mut Spec) {
     let network = match spec {
         Spec::Database(database) => &mut database.network,
@@ -44,7 +44,7 @@ pub(crate) fn forget_lost_networks(state: &State, project: ProjectId, spec: &mut
     network.take_if(|id| !has(state, project, Kind::Network, *id));
 }
 
-/// Checks the quota for an entry of the trash, and decides its addresses.
+/// Prepares a resource's return from the trash: checks the quota, and assigns its addresses.
 pub(crate) fn entry(
     state: &State,
     key: ResourceKey,
@@ -109,7 +109,7 @@ pub(crate) fn keep_addresses(created: &mut Spec, chosen: Spec) {
     }
 }
 
-/// A part of a VM, without its references to what is gone. None: it cannot be recreated.
+/// A part of a VM, without its references to what is gone; `None` if it cannot be recreated.
 pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec> {
     let has = |kind, id| has(state, project, kind, id);
     match spec {
@@ -160,7 +160,8 @@ fn exact_addresses(state: &State, mut port: Port) -> Port {
     port
 }
 
-/// An address and its external network; none: no address is free. A lack of addresses must not keep data from its owner.
+/// Chooses a floating IP and its external network. Returns `None` instead of an error if no address is free,
+/// because that must not keep the owner from restoring data.
 fn floating_address(
     state: &State,
     external: ResourceId,

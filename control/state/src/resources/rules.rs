@@ -16,11 +16,11 @@ use scp_model::{
 use super::invalid;
 use crate::apply::derived_id;
 
-/// Rules of one group.
+/// Maximum number of rules in one security group.
 pub const RULES_MAX: usize = 200;
-/// Characters of a rule's description, as in Neutron.
+/// Maximum characters of a rule's description, as in Neutron.
 const DESCRIPTION_CHARS_MAX: usize = 255;
-/// Longer than any range, and than the name of any IP protocol.
+/// Maximum length of a rule's protocol name or range text. Every valid value is shorter.
 const TEXT_BYTES_MAX: usize = 64;
 
 /// The id of a rule that was not given one.

@@ -17,12 +17,12 @@ use crate::{
 };
 
 const ROUTES_MAX: usize = 100;
-/// A session's cookie holds its groups.
+/// Maximum number of staff groups, limited because a session's cookie holds its groups.
 const STAFF_GROUPS_MAX: usize = 10;
 const GROUP_BYTES_MAX: usize = 200;
 const STAFF_NETWORKS_MAX: usize = 100;
 const MEMBERS_MAX: usize = 200;
-/// Leaves room for a number in a DNS label.
+/// Maximum length of a generated subdomain's stem, leaving room for a number within a DNS label.
 const STEM_BYTES_MAX: usize = 55;
 
 pub(super) fn site(
@@ -52,7 +52,7 @@ fn access_fits(state: &State, access: &Access) -> Result<(), Rejection> {
     if !access.groups.iter().all(is_name) {
         return Err(message::staff_group_invalid(GROUP_BYTES_MAX).invalid("staff_only"));
     }
-    // Release 0.3 did not reserve the label.
+    // Release 0.3 did not reserve the login page's subdomain, so a site may already have it.
     if !access.groups.is_empty() && state.derived.resources.subdomains.contains_key(LOGIN_LABEL) {
         return Err(message::login_host_taken(LOGIN_LABEL).invalid("staff_only"));
     }
@@ -64,7 +64,8 @@ fn is_subdomain_free(state: &State, label: &str) -> bool {
     !is_reserved && !state.derived.resources.subdomains.contains_key(label)
 }
 
-/// Nodes store logs by the id of their owner, so with the id of another project's resource one could read its log.
+/// Checks that the id is unused. Nodes store logs by their owner's id, so the id of another project's
+/// resource would give access to its log.
 pub(super) fn id_is_free(state: &State, key: ResourceKey) -> Result<(), Rejection> {
     let mut others = [Kind::App, Kind::LoadBalancer].into_iter().filter(|kind| *kind != key.kind);
     match others.any(|kind| state.resources.contains_key(&ResourceKey { kind, ..key })) {
@@ -80,7 +81,7 @@ pub(super) fn restored(state: &State, key: ResourceKey, project: ProjectId, mut 
     Site { subdomain: kept.or_else(other), ..site }
 }
 
-/// `market`, or else `market-PROJECT`, or else with a number.
+/// Chooses a free subdomain: `market`, or else `market-PROJECT`, or else one with a number.
 fn free_subdomain(state: &State, name: &Name, project: Option<ProjectId>) -> Option<String> {
     let label = |text: &str| {
         let mut label = text.to_ascii_lowercase().replace(['.', '_'], "-");
@@ -126,7 +127,8 @@ fn host_is_free(state: &State, project: Option<ProjectId>, host: &str) -> Result
             format!("the city assigns the names below {domain}: choose another domain"),
         ));
     }
-    // The router's certificate would be valid for a server or a database of the city.
+    // Refuse these names, because the router's certificate for them would also be valid for a server or a
+    // database of the city.
     if !host.contains('.') || is_below(host, "internal") || is_below(host, "db") {
         return Err(invalid(
             "host",
@@ -228,7 +230,7 @@ pub(super) fn load_balancer(
     Ok(balancer)
 }
 
-/// Without a VIP port, it gets its address as a share does.
+/// Without a VIP port, the load balancer gets its address in the same way as a share.
 fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rejection> {
     if let Some(port) = front.vip_port {
         return vip::front(state, port, front);

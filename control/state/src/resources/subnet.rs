@@ -16,14 +16,15 @@ use super::{
 };
 use crate::State;
 
-/// DNS servers of one subnet, as in Neutron.
+/// Maximum DNS servers of one subnet, as in Neutron.
 const DNS_SERVERS_MAX: usize = 5;
-/// Host routes of one subnet, as in Neutron. They fit one DHCP option.
+/// Maximum host routes of one subnet, as in Neutron. They fit one DHCP option.
 const ROUTES_MAX: usize = 20;
-/// Allocation pools of one subnet.
+/// Maximum allocation pools of one subnet.
 const POOLS_MAX: usize = 32;
 
-/// Ranges that no tenant's network can have: the platform uses them, or every system takes them for something else.
+/// Ranges that no tenant's network may have: the platform uses them, or every system gives them a special
+/// meaning.
 fn taken() -> [(IpRange, &'static str); 7] {
     let range =
         |first: IpAddr, prefix| IpRange::new(first, prefix).expect("it has no bits behind its prefix");
@@ -46,7 +47,8 @@ pub(super) fn subnet(state: &State, draft: &Draft<'_>, asked: Subnet) -> Result<
         None => {
             check_range(state, &asked)?;
             let hosts = AddressPool::hosts_of(asked.range).expect("a subnet has addresses for hosts");
-            // Whoever wants no gateway often gives the first address to a VM.
+            // Without a gateway, the platform takes the last address, because such users often give the first
+            // one to a VM.
             let usual = if asked.options.has_no_gateway { hosts.last } else { hosts.first };
             host_in(asked.range, asked.gateway.or(bridged::gateway(state, &asked)).unwrap_or(usual))
                 .map(Some)?
@@ -72,7 +74,7 @@ fn changed_gateway(state: &State, before: &Subnet, asked: &Subnet) -> Result<Opt
 }
 
 fn host_in(range: IpRange, gateway: IpAddr) -> Result<IpAddr, Rejection> {
-    // The first and the last of IPv4 mean the whole range.
+    // In IPv4, the first and the last address are the network and broadcast addresses.
     let is_edge = range.is_ipv4() && (gateway == range.first() || gateway == range.last());
     if !range.contains(gateway) || is_edge {
         return Err(invalid("gateway", format!("{gateway} is not an address of a host in {range}")));

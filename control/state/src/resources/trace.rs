@@ -21,7 +21,7 @@ use crate::State;
 
 const METADATA: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
 
-/// Where something is sent from or to.
+/// The source or destination of a traced packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Vm(VmId),
@@ -31,24 +31,26 @@ pub enum End {
     Outside(IpAddr),
 }
 
-/// What becomes of a packet.
+/// The fate of a traced packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trace {
-    /// The perimeter of the sender's server decides, by that step; `None`: the packet leaves the city.
+    /// The packet goes to the perimeter rules of the sender's server. `step` is the rule that decides; if
+    /// `None`, the packet leaves the city.
     Perimeter { router: ResourceId, step: Option<Step>, node: Option<NodeId> },
     /// The sender's own router answers: as gateway, DNS server, metadata server or database proxy.
     Router,
-    /// A rule of that security group lets it in, on that node.
+    /// A rule of that security group admits the packet, on that node.
     Allowed { group: ResourceId, rule: Rule, node: Option<NodeId> },
-    /// No rule lets it in at that port. `from` is the sender's address as the port sees it.
+    /// No rule admits the packet at that port. `from` is the sender's address as the port sees it.
     NoRule { port: ResourceId, node: Option<NodeId>, from: IpAddr },
-    /// No egress rule lets it out at the sender's port.
+    /// No egress rule lets the packet out at the sender's port.
     NoEgressRule { port: ResourceId, node: Option<NodeId>, to: IpAddr },
     /// The receiver's port has no port security, so it admits everything.
     Unfiltered { port: ResourceId, node: Option<NodeId> },
-    /// A static route leads it to the next hop, whose own rules decide.
+    /// A static route leads the packet to the next hop, whose own rules decide.
     Routed(StaticRoute),
-    /// It leaves by a bridged port, unless that step closes the server for which it is meant.
+    /// The packet leaves through a bridged port, unless the rule in `blocker` keeps it from the server that
+    /// it is addressed to.
     Bridged { port: ResourceId, blocker: Option<Step>, node: Option<NodeId> },
     /// There is no route.
     NoWay(NoWay),
@@ -58,11 +60,11 @@ pub enum Trace {
 pub enum NoWay {
     /// The VM has no port yet.
     Unconnected(VmId),
-    /// Their networks are joined by no router.
+    /// No router connects the two networks.
     Apart,
-    /// No floating address leads to the receiver, or none to that port of it.
+    /// No floating IP leads to the receiver, or none to the given port of it.
     NotPublic(VmId),
-    /// The sender's network has no router with a way out.
+    /// The sender's network has no router that reaches the outside.
     Enclosed(VmId),
     /// The address is in the sender's own networks, and nothing listens there.
     Vacant,
@@ -77,7 +79,7 @@ pub enum NoWay {
 }
 
 impl State {
-    /// What becomes of a packet that starts a connection.
+    /// Traces a packet that opens a connection.
     pub fn trace(&self, from: End, to: End, payload: Payload) -> Trace {
         for end in [from, to] {
             if let End::Vm(vm) = end
@@ -124,7 +126,8 @@ impl State {
         ports.find_map(|(resource, port)| Some((resource, port, *port.addresses.first()?)))
     }
 
-    /// None: the packet takes no bridged port. One for another subnet does if the VM has no other way out.
+    /// Returns `None` if the packet takes no bridged port. A packet for another subnet does take one if the
+    /// VM has no other way out.
     fn trace_bridged(&self, from: VmId, to: IpAddr, payload: Payload) -> Option<Trace> {
         let local = self.ports_of(from).find(|(_, port)| self.subnet_with(port.network, to).is_some());
         let is_routed = to.is_ipv4() && to != METADATA && self.way_out(from).is_none();
@@ -136,7 +139,8 @@ impl State {
         Some(self.stopped_at(resource.id, to, payload).unwrap_or(sent))
     }
 
-    /// From a VM to another one's bridged port, which sees the sender as any host of the LAN does.
+    /// Traces a packet from a VM to another VM's bridged port, which sees the sender as any host of the LAN
+    /// does.
     fn trace_to_bridged(&self, from: VmId, to: VmId, payload: Payload) -> Option<Trace> {
         let (port, spec, address) = self.bridged_port(to)?;
         let seen_as = match self.trace_out(from, address, payload) {
@@ -179,7 +183,7 @@ impl State {
         let IpAddr::V4(to) = to else { return Trace::NoWay(NoWay::Ipv6) };
         let Some((port, router)) = self.way_out(from) else { return Trace::NoWay(NoWay::Enclosed(from)) };
         let node = self.node_of(from);
-        // A VM that is placed nowhere is judged as on any server that could run it.
+        // An unplaced VM is evaluated as if it were on any server that could run it.
         let any = || self.nodes.values().max_by_key(|node| node.profile.compute.runs_vms());
         let server = node.and_then(|node| self.nodes.get(&node)).or_else(any);
         let project = port.project.and_then(|project| self.tenancy.projects.get(&project));
@@ -247,7 +251,7 @@ impl State {
         rule.is_none().then_some(Trace::NoEgressRule { port: id, node, to })
     }
 
-    /// Whether a router has this address, in that subnet if in any, and accepts the packet.
+    /// Whether the router itself has this address, in `subnet` if given, and accepts the packet.
     fn router_answers(&self, subnet: Option<&Subnet>, to: IpAddr, payload: Payload) -> bool {
         let is_there =
             |it: &&Database| it.network == subnet.map(|it| it.network) && it.addresses.contains(&to);
@@ -268,7 +272,7 @@ impl State {
         for (port, spec) in self.ports_of(to) {
             let joined = self.joined_networks(spec.network);
             let senders = self.ports_of(from).filter(|(_, sender)| joined.contains(&sender.network));
-            // Of the family that the receiver has too.
+            // Choose a source address of a family that the receiver also has.
             let mut addresses =
                 senders.flat_map(|(sender, it)| it.addresses.iter().map(|at| (sender.id, *at)));
             let ends = addresses.find_map(|(sender, from)| {
@@ -282,8 +286,8 @@ impl State {
         self.trace_to_bridged(from, to, payload).unwrap_or(Trace::NoWay(NoWay::Apart))
     }
 
-    /// From one VM to another one's floating IP. Unless the sender's own router translates it, the packet goes outside and
-    /// arrives from the sender's floating IP or from its server's address.
+    /// Traces a packet from one VM to another's floating IP. Unless the sender's own router translates it,
+    /// the packet goes outside and arrives from the sender's floating IP or from its server's address.
     fn trace_detour(&self, from: VmId, to: VmId, payload: Payload) -> Trace {
         let Some((port, spec)) = self.public_port(to, payload) else {
             return Trace::NoWay(NoWay::NotPublic(to));

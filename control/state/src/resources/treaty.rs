@@ -5,7 +5,7 @@ use scp_model::{Kind, Name, Rejection, resource::Resource, treaty::Treaty};
 use super::{Draft, invalid};
 use crate::State;
 
-/// A treaty is read by people: no text of one is longer.
+/// Maximum size of a treaty's text, which people have to read.
 const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 const ADDRESSES_MAX: usize = 32;
 

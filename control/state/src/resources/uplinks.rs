@@ -18,7 +18,8 @@ impl State {
         self.nodes.get_mut(&node).expect("the batch's node is known").uplinks = uplinks;
     }
 
-    /// Why a node is cut off from an external network. A gateway that answers no node may just ignore the probes.
+    /// Why a node is cut off from an external network. If the gateway answers no node at all, that is no
+    /// fault, because it may just ignore the probes.
     pub fn uplink_fault(&self, node: NodeId, external: ResourceId) -> Option<UplinkState> {
         self.spec_of::<ExternalNetwork>(external)?;
         self.nodes.get(&node)?.uplinks.get(&external).copied().filter(|state| match state {

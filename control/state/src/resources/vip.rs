@@ -16,7 +16,8 @@ use scp_model::{
 use super::Draft;
 use crate::{State, feasibility};
 
-/// Whether a port only reserves addresses. A security group would suggest a filter that load balancers do not have.
+/// Whether a port only reserves addresses, as a VIP port must. It may have no security group, because load
+/// balancers would not enforce it.
 fn is_plain(port: &Port) -> bool {
     port.vm.is_none() && port.groups.is_empty() && port.options.address_pairs.is_empty()
 }

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::State;
 
-/// Volumes of one VM, the one that it boots from among them.
+/// Maximum number of volumes of one VM, including the boot volume.
 const VOLUMES_OF_VM_MAX: usize = 16;
 
 pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<Volume, Rejection> {
@@ -89,7 +89,8 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     Ok(volume)
 }
 
-/// Replicas with snapshots stay when their volume gets another image, so they must be able to take its data.
+/// Checks that giving the volume another image loses no snapshot. Replicas with snapshots are kept, so they
+/// must be able to take the new image's data.
 fn loses_no_snapshot(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
     let Some((image, project)) = state.dependent_image(draft.id).zip(draft.project) else { return Ok(()) };
     let (status, parts) = (&state.storage.volumes[&draft.id], state.volume_parts(project, draft.id, asked));
@@ -122,7 +123,7 @@ fn has_no_running_app(state: &State, id: ResourceId) -> Result<(), Rejection> {
     Err(Rejection::InUse { subject: Subject::Resource(key), by })
 }
 
-/// ext4 needs room for its journal.
+/// Minimum size of a share: ext4 needs room for its journal.
 const SHARE_MIB_MIN: u64 = 64;
 
 fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Share>, Rejection> {
@@ -162,13 +163,13 @@ pub(super) fn share_address(state: &State, share: Share) -> Result<Share, Reject
     Ok(Share { address, ..share })
 }
 
-/// Each copy grows on the disk where it is.
+/// Checks that each replica can grow on its current disk.
 fn has_room_to_grow(state: &State, id: ResourceId, growth_mib: u64) -> Result<(), Rejection> {
     let copies = state.storage.volumes.get(&id).into_iter().flat_map(|status| &status.replicas);
     let lacks: Vec<String> = copies
         .filter_map(|(node, replica)| {
             let node = state.nodes.get(node)?;
-            // The scheduler purges the trash from a disk on which too much is promised.
+            // Count the trash as free: the scheduler purges it from an overallocated disk.
             let free = state.free_on(node, replica.disk) + state.reclaimable_mib(node, replica.disk);
             let name = &node.profile.name;
             (free < growth_mib).then(|| format!("the disk of its copy on {name} has {free} MiB left"))
@@ -193,7 +194,7 @@ fn image_fits(state: &State, project: Option<ProjectId>, asked: &Volume) -> Resu
     }
 }
 
-/// Nobody's disk becomes another one while they use it.
+/// Checks that the VM is stopped: a disk must not be swapped while it is in use.
 pub(crate) fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), Rejection> {
     let runs =
         state.compute.vms.get(&vm).filter(|vm| vm.placement.is_some() && vm.status.phase != VmPhase::Stopped);
@@ -202,7 +203,8 @@ pub(crate) fn is_stopped(state: &State, id: ResourceId, vm: VmId) -> Result<(), 
     Err(Rejection::InUse { subject, by: format!("vm {name}, which runs: scpctl vm stop {name} --wait") })
 }
 
-/// Its VM keeps its place, so the volume's data has to be allowed there; and where something of the VM is still to be removed.
+/// Checks that the volume's data is allowed on its VM's node, where the VM stays, and on any node that has
+/// yet to remove something of the VM.
 fn may_be_beside_vm(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
     let vm = asked.vm.and_then(|vm| state.compute.vms.get(&vm));
     let Some((vm, project)) = vm.zip(draft.project).filter(|_| !state.residency.projects.is_empty()) else {

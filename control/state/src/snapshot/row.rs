@@ -34,7 +34,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{audit::AuditAnchors, backup_targets::BackupRow};
 
-/// One record as it is read. New tables go before `End`'s place in the stream and behind it in this list.
+/// One record of a snapshot, as it is read. Rows of a new table go before `End` in the stream, but their
+/// variant goes after `End` in this enum.
 #[derive(Deserialize)]
 pub(super) enum Row {
     Head(Head),
@@ -46,7 +47,7 @@ pub(super) enum Row {
     User(User),
     Keypair(Keypair),
     Flavor(Flavor),
-    /// Without its replicas: they are rows of their own, so that every row is small.
+    /// An image without its replicas, which are rows of their own so that every row is small.
     Image(Image),
     ImageReplica(ImageId, NodeId, ReplicaStatus),
     Vm(Vm),
@@ -54,17 +55,17 @@ pub(super) enum Row {
     Request(RequestId, Answer),
     Event(Event),
     End {
-        /// Rows before this one.
+        /// Number of rows before this one.
         rows: u64,
         /// SHA-256 of the headers of all frames before this one: each has the checksum of its frame.
         digest: Digest,
     },
-    /// Of a state above the first level: those of the first have no such row.
+    /// The state's level. A state at the first level has no such row.
     Level(Level),
     Resource(Box<Resource>),
     ResourceQuota(ProjectId, Kind, u64),
     Volume(ResourceId, VolumeStatus),
-    /// Of what is no VM.
+    /// The eviction of a unit other than a VM.
     UnitEviction(Eviction),
     Database(ResourceId, DatabaseStatus),
     Engines(NodeId, BTreeMap<Engine, String>),
@@ -103,7 +104,7 @@ pub(super) enum Row {
     Backups(Box<BackupRow>),
 }
 
-/// The eviction of a VM, as the first level has it.
+/// The eviction of a VM, in the format of the first level.
 #[derive(Serialize, Deserialize)]
 pub(super) struct VmEviction {
     pub(super) vm: VmId,
@@ -115,8 +116,8 @@ pub(super) struct VmEviction {
     pub(super) is_inert: bool,
 }
 
-/// The same, in the same order, as it is written: the state's own records. A list of millions is walked through it, so it is
-/// no larger than it must be.
+/// A record as it is written: the same variants as `Row` in the same order, borrowing the state's own
+/// records. Millions of rows pass through it, so it is kept small.
 #[derive(Serialize)]
 #[serde(rename = "Row")]
 pub(super) enum RowOf<'a> {
@@ -178,7 +179,7 @@ pub(super) enum RowOf<'a> {
     Backups(Box<BackupRow>),
 }
 
-/// What is there once.
+/// The parts of the state that exist only once.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Head {
     pub(super) index: u64,

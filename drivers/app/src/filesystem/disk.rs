@@ -30,7 +30,7 @@ pub(super) async fn create(spec: &Spec) -> io::Result<()> {
         limits.disk_mib
     };
     File::create(paths.image())?.set_len(mib << 20)?;
-    // Nothing on it has to survive a crash.
+    // No journal: nothing on this file system has to survive a crash.
     let options =
         "-q -F -t ext4 -b 4096 -i 8192 -m 0 -O ^has_journal,^resize_inode -E lazy_itable_init=1,nodiscard";
     program::run(Command::new("mke2fs").args(options.split(' ')).arg(paths.image())).await?;
@@ -69,9 +69,10 @@ pub(super) fn overlay(paths: &Paths, lower: &Path, at: &Path, owner: u32) -> io:
     mount_overlay([File::open(lower)?, File::open(upper)?, File::open(work)?], at)
 }
 
-/// The directories are the lower, the upper and the work directory.
+/// Mounts an overlay. `dirs` are the lower, upper and work directories.
 pub(super) fn mount_overlay(dirs: [File; 3], at: &Path) -> io::Result<()> {
-    // By descriptors, because a comma or a colon in a path would be syntax.
+    // Refer to the directories by descriptor, because a comma or colon in a path would be parsed as a
+    // separator in the mount options.
     let [lower, upper, work] = dirs.each_ref().map(|dir| through(dir).display().to_string());
     // Without `redirect_dir`, the package's directories could not be renamed.
     // With `index` or `metacopy`, an upper directory would be tied to one node's copy of the lower one.
@@ -93,9 +94,10 @@ pub(crate) async fn release(paths: &Paths) -> io::Result<()> {
 async fn release_one(paths: &Paths) -> io::Result<()> {
     paths.sandboxes.remove(&paths.sandbox).await?;
     let paths = paths.clone();
-    // Unmounting writes to the image, and deleting it frees many blocks.
+    // Use a blocking thread, because unmounting writes to the disk image, and deleting the image frees many
+    // blocks.
     let blocking = tokio::task::spawn_blocking(move || {
-        // It takes all mounts below with it, and does not wait for a share.
+        // A lazy unmount also detaches all nested mounts, and does not block on an unresponsive share.
         match unmount(paths.disk(), UnmountFlags::DETACH) {
             Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
             Err(error) => return Err(error).context("cannot unmount an instance's disk"),

@@ -35,11 +35,11 @@ use crate::{
     tree::{Tree, through},
 };
 
-/// The directory in [`DIRECTORY`].
+/// Name of the subdirectory of [`DIRECTORY`] that holds the roots.
 pub(crate) const ROOTS: &str = "roots";
 pub(crate) const UPPER: &str = "upper";
 pub(crate) const CURRENT: &str = "current";
-/// Where a task finds what was written to the other images, by their ids.
+/// Directory in which a task finds the data written to the other images, by image id.
 pub(crate) const EARLIER_DIR: &str = "/.earlier-images";
 /// The files that the platform writes at each start.
 pub(crate) const PLATFORM_FILES: [&str; 7] = [
@@ -51,10 +51,10 @@ pub(crate) const PLATFORM_FILES: [&str; 7] = [
     "usr/sbin/sendmail",
     "var/run",
 ];
-/// These are on each instance's own disk.
+/// Directories that are on each instance's own disk.
 const OWN_DIRS: [&str; 6] = ["proc", "dev", "sys", "run", "tmp", "var/tmp"];
 
-/// The id under which this instance's root is kept. None: its root ends with it.
+/// The ID under which this instance's root is kept, or `None` if the root is discarded with the instance.
 pub(crate) fn name(order: &EnsureInstance, image: Option<&ImageConfig>) -> Option<String> {
     let id = image.filter(|_| order.program.honours_image && order.local_share().is_some())?.id.clone()?;
     Some(prefix(order) + &id)
@@ -70,7 +70,8 @@ pub(crate) fn upper(name: &str) -> String {
     format!("{DIRECTORY}/{ROOTS}/{name}/{UPPER}")
 }
 
-/// Mounts the instance's root. Other instances wait with theirs until the returned file is closed.
+/// Mounts the instance's root. Returns a locked file, which keeps other instances from mounting their roots
+/// until it is closed.
 pub(super) fn mount(spec: &Spec, name: &str, image: &Path) -> io::Result<File> {
     let paths = spec.paths();
     let share = Tree::without_links(&paths.local_share(), Some(spec.owner()))?;
@@ -79,7 +80,7 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path) -> io::Result<File> {
     let roots = Tree::without_links(&through(&lock), None)?;
     let (kept, own) = (paths.disk().join(format!("kept-{name}")), paths.disk().join("own"));
     fs::create_dir(&kept)?;
-    // An instance may be ending, and its mount is then gone.
+    // The bind can fail, because an instance that is stopping may already have unmounted its root.
     if !mounts_of_others(spec, name, &lock)?.iter().any(|other| mount_bind(through(other), &kept).is_ok()) {
         let [upper, work] = layers(&roots, name, spec.first_id)?;
         mount_overlay([File::open(image)?, upper, work], &kept)?;
@@ -103,7 +104,8 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path) -> io::Result<File> {
     Ok(lock)
 }
 
-/// This root's overlay in the node's other instances that use the same mount of the share.
+/// Finds the mounts of this root's overlay in the node's other instances that use the same mount of the
+/// share.
 fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<File>> {
     let device = |path: PathBuf| Some(fs::metadata(path).ok()?.dev());
     let share = Some(on_share.metadata()?.dev());
@@ -124,7 +126,8 @@ fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<
 
 /// The upper and the work directory.
 fn layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
-    // An import restores neither owners nor the marks of deleted files, so its copy counts as another image's.
+    // An import restores neither file owners nor whiteouts, so treat an imported root as if it belonged to
+    // another image.
     if roots.dir(name).and_then(|dir| dir.metadata()).is_ok_and(|it| it.uid() != 0) {
         let unused = (1..).map(|number| format!("{name}-imported-{number}")).find(|it| !roots.has(it));
         let unused = unused.expect("there are more numbers than directories");

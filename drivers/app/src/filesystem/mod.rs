@@ -44,18 +44,18 @@ use crate::{
     tree::{Tree, relative, remove_any, through},
 };
 
-/// Owns the files of roots, which all applications share. No sandbox has this id.
+/// User ID that owns the files of root file systems, which all applications share. No sandbox has this ID.
 pub(crate) const OWNER_OF_ROOTS: u32 = 0x6000_0000;
-/// In a sandbox.
+/// The platform's directory inside a sandbox.
 pub(crate) const PLATFORM_DIR: &str = "/run/scp";
-/// The kernel's and the platform's: neither shared nor writable.
+/// Directories reserved for the kernel and the platform. They cannot be shared or made writable.
 const RESERVED: [&str; 4] = ["proc", "sys", "dev", "run/scp"];
 
 /// A prepared root directory.
 pub(crate) struct Filesystem {
-    /// Creates files that the sandbox cannot change.
+    /// View of the root that creates files which the sandbox cannot change.
     pub(crate) root: Tree,
-    /// Creates files of the sandbox's user.
+    /// View of the root that creates files owned by the sandbox's user.
     pub(crate) own: Tree,
     pub(crate) platform: Tree,
     pub(crate) binds: Vec<Bind>,
@@ -66,9 +66,9 @@ pub(crate) struct Filesystem {
     pub(crate) account: Option<Account>,
     /// The unpacked package on the node.
     pub(crate) package: PathBuf,
-    /// Where the package is in the sandbox, or an image's working directory.
+    /// The package's path in the sandbox, or an image's working directory.
     pub(crate) code_dir: String,
-    /// Where the programs are: the root directory, or the node's.
+    /// The tree that contains the programs: the root directory, or the node's.
     pub(crate) programs: Tree,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Sources {
     added_root: Option<PathBuf>,
 }
 
-/// Does all that needs no share.
+/// Unpacks the archives, which is the part of the preparation that needs no share.
 pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
     let content = Content::of_code(&spec.order);
     let code = unpacked(&spec.config, spec.first_id, content, spec.order.code, &spec.inputs.code).await;
@@ -94,7 +94,7 @@ pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
     Ok(Sources { code, added_root })
 }
 
-/// Of a bundle, a service uses its image, and the instance's supervisor the package.
+/// In a bundle, a service uses its image, and the instance's supervisor uses the package.
 fn select_code(spec: &Spec, code: PathBuf) -> io::Result<(Content, PathBuf, Option<ImageConfig>)> {
     if let Some(service) = spec.order.own_service()
         && let Some((dir, image)) = image_of(&code, service)?
@@ -123,7 +123,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let stated_user = image.as_ref().and_then(|image| image.user.as_deref()).unwrap_or_default();
     let account = (content == Content::OwnedImage).then(|| Account::find(&root, stated_user)).transpose()?;
     let own = Tree::rooted(&root_dir, Some(spec.first_id + account.as_ref().map_or(USER, |it| it.user.uid)))?;
-    // The root of an image may change its system directories.
+    // An image's root user may change the image's system directories.
     let administrator = account.as_ref().map(|_| spec.first_id);
     let system = Tree::rooted(&root_dir, administrator)?;
     let has_node_root = !is_image && added_root.is_none();
@@ -226,7 +226,8 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
     for (name, text) in
         [("hosts", &*hosts), ("resolv.conf", &resolver), ("nsswitch.conf", switch), ("hostname", &hostname)]
     {
-        // A kept root has them already, and its share may be full.
+        // Write only if the text differs: a persistent root already has these files, and its share may be
+        // full.
         let path = format!("etc/{name}");
         if !root.read(&path).is_ok_and(|found| found == text) {
             root.write(path, text, 0o644)?;
@@ -253,19 +254,20 @@ fn add_user(spec: &Spec, root: &Tree) -> io::Result<()> {
     Ok(())
 }
 
-/// These directories are writable already, and hold the platform's sockets.
+/// Whether the path is in a temporary directory. Those are already writable, and hold the platform's sockets.
 pub(crate) fn is_temporary(path: &Path) -> bool {
     relative(path).is_ok_and(|path| ["tmp", "run", "var/tmp", "var/run"].map(Path::new).contains(&&*path))
 }
 
 impl Filesystem {
-    /// Whose processes run in it.
+    /// The user whose processes run in this file system.
     pub(crate) fn user(&self) -> User {
         self.account.as_ref().map(|it| it.user.clone()).unwrap_or_default()
     }
 
-    /// Creates a directory that the order names, and returns its path without links, relative to the root. In the package
-    /// a link at the end of the path is replaced, and any other is refused.
+    /// Creates a directory that the instance's spec names, and returns its path relative to the root, with
+    /// symlinks resolved. Inside the package, a symlink at the end of the path is replaced, and any other
+    /// symlink is an error.
     fn directory(&self, spec: &Spec, path: &str) -> io::Result<PathBuf> {
         let (path, root) = (relative(Path::new(&self.code_dir).join(path))?, spec.paths().root());
         if self.root.file(&path).is_ok() {
@@ -291,14 +293,16 @@ impl Filesystem {
             return Ok(());
         }
         let dir = self.own.dir(self.directory(spec, path)?)?;
-        // Root can write there anyway, and the owner may be the user that it becomes.
+        // Do not change the owner for root: root can write there anyway, and the current owner may be the
+        // user that root switches to.
         if self.user().uid != 0 {
             self.own.give(&dir);
         }
         Ok(())
     }
 
-    /// Afterwards a path in the root can block. Returns the mount points, relative to the root.
+    /// Mounts the shares and returns the mount points, relative to the root. Afterwards, access to a path in
+    /// the root can block.
     pub(crate) async fn mount_shares(&self, spec: &Spec, mounts: &[Mount]) -> io::Result<Vec<PathBuf>> {
         let (mut jobs, User { uid, gid, .. }) = (Vec::new(), self.user());
         for it in mounts {
@@ -307,10 +311,10 @@ impl Filesystem {
                 .context(format_args!("cannot mount a share at {}", it.path))?;
             let share =
                 spec.share_dir(it.share).context(format_args!("cannot mount a share at {}", it.path))?;
-            // Open, so that a share that is mounted above it does not hide its files.
+            // Open the seed directory now, because a share mounted over it would hide its files.
             let seed = self.root.dir(&path)?;
             let keeps_owners = self.account.is_some() && spec.order.local_share() == Some(it.share);
-            // Root needs no help, and may have given files to user 1000 itself.
+            // Root needs no change of owner, and may have given files to user 1000 on purpose.
             let has_heir = keeps_owners && ![0, USER].contains(&uid);
             let job = MountShare {
                 keeps_owners,

@@ -11,7 +11,7 @@ use scp_sandbox::Bind;
 use super::{PLATFORM_DIR, disk::overlay};
 use crate::{layout::Paths, tree::Tree};
 
-/// What programs need of the node's `/etc`. A name that ends with `*` is a prefix.
+/// The parts of the node's `/etc` that programs need. A name that ends with `*` is a prefix.
 const NODE_ETC: [&str; 14] = [
     "alternatives",
     "ssl/openssl.cnf",
@@ -74,7 +74,8 @@ fn matches(dir: &Path, pattern: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Gives another root `sendmail`. If it has no msmtp, it gets the node's, with the node's libraries.
+/// Provides `sendmail` in a root other than the node's. If that root has no msmtp, it gets the node's msmtp
+/// and libraries.
 pub(super) fn lend_msmtp(root: &Tree) -> io::Result<Vec<Bind>> {
     root.link("usr/sbin/sendmail", &format!("{PLATFORM_DIR}/bin/sendmail"))?;
     let libraries = PathBuf::from(format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH));

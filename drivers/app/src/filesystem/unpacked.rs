@@ -28,9 +28,11 @@ use crate::{
     tree::{Tree, remove_any},
 };
 
-/// Beside a root's tree: it outlasts a restart of the node, so that databases start without unpacking it again.
+/// Marker file next to a root's tree. It shows that the tree survives a restart of the node, so that
+/// databases start without unpacking it again.
 const SYNCED: &str = "synced";
-/// In a bundle: an image layout for each image. In its unpacked copy: beside the tree, an unpacked copy of each.
+/// In a bundle, this directory has an image layout for each image. In the unpacked bundle, it lies beside the
+/// tree and has an unpacked copy of each.
 const IMAGES: &str = ".scp-images";
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
@@ -56,7 +58,7 @@ impl Content {
         }
     }
 
-    /// The node's id for the owner of its top directory.
+    /// The user id, as seen on the node, that owns the unpacked top directory.
     pub(super) fn owner(self, first_id: u32) -> u32 {
         match self {
             Self::Package | Self::Image | Self::Bundle => first_id + scp_sandbox::USER,
@@ -77,7 +79,8 @@ impl Content {
     }
 }
 
-/// The archives of an order of which this node has no unpacked copy for the application with these user ids.
+/// Returns the instance's archives that this node has not yet unpacked for the user ids starting at
+/// `first_id`.
 pub(crate) fn to_unpack(config: &Config, order: &EnsureInstance, first_id: u32) -> Vec<Digest> {
     let is_missing = !is_unpacked(config, &Content::of_code(order).name(order.code, first_id));
     let root = order.root.filter(|root| find_root(config, *root).is_none());
@@ -121,7 +124,8 @@ pub(crate) async fn unpack_root(config: &Config, digest: Digest, archive: &Path)
     Ok(dir)
 }
 
-/// The directory with an archive's files in `tree`. The first instance that needs it unpacks it.
+/// Returns the directory whose `tree` subdirectory holds an archive's files. Unpacks the archive on first
+/// use.
 pub(super) async fn unpacked(
     config: &Config,
     first_id: u32,
@@ -170,13 +174,14 @@ pub(super) async fn unpacked(
     Ok(dir)
 }
 
-/// Where an image is in a bundle.
+/// The directory of an image within a bundle.
 pub(crate) fn image_dir(reference: &str) -> String {
     let name: String = Sha256::digest(reference).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     format!("{IMAGES}/{name}")
 }
 
-/// The unpacked copy of a service's image, and its configuration for that service. None: it is a worker.
+/// The unpacked copy of a service's image, and its configuration for that service. `None` if the service is a
+/// worker.
 pub(crate) fn image_of(bundle: &Path, service: &Service) -> io::Result<Option<(PathBuf, ImageConfig)>> {
     let Some(reference) = &service.image else { return Ok(None) };
     let dir = bundle.join(image_dir(reference));
@@ -189,7 +194,7 @@ pub(crate) fn image_of(bundle: &Path, service: &Service) -> io::Result<Option<(P
 /// Unpacks the images in `dir/layout` concurrently. The other files become the tree.
 async fn split_bundle(config: &Config, first_id: u32, dir: &Path) -> io::Result<()> {
     let (layout, mut images) = (dir.join("layout"), Vec::new());
-    // A tenant can upload a bundle, whose links must not be followed.
+    // Do not follow symlinks, because a tenant can upload the bundle.
     let files = Tree::without_links(&layout, None)?;
     for name in files.list(IMAGES).into_iter().take(SERVICES_MAX) {
         let path = Path::new(IMAGES).join(name);

@@ -42,18 +42,18 @@ const ANONYMOUS_DIR: &str = "/services";
 const FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 struct Mount {
-    /// Relative to the share. None: a tmpfs.
+    /// Source path relative to the share, or `None` for a tmpfs.
     source: Option<PathBuf>,
     is_seeded: bool,
     is_read_only: bool,
 }
 
-/// A service's use of a source.
+/// One service's use of a mount source.
 struct Usage {
     source: PathBuf,
     /// The image's directory at the target.
     seed: Option<File>,
-    /// The user and the group; none: the mount is read-only.
+    /// The user and group that write, or `None` if the mount is read-only.
     writer: Option<(u32, u32)>,
 }
 
@@ -61,7 +61,7 @@ fn is_reserved(path: &Path) -> bool {
     RESERVED.iter().any(|it| path.starts_with(it) || Path::new(it).starts_with(path))
 }
 
-/// By their targets, relative to the root. A directory precedes the mounts below it.
+/// The mounts, keyed by target relative to the root. A directory precedes the mounts below it.
 fn mounts_of(name: &Name, service: &Service, image: &ImageConfig) -> io::Result<BTreeMap<PathBuf, Mount>> {
     let below = |dir: &str, path: &str| relative(format!("{}/{path}", directory_of(dir))).map(Some);
     let anonymous = |target: &Path| below(ANONYMOUS_DIR, &format!("{name}/{}", target.display()));
@@ -87,7 +87,7 @@ fn mounts_of(name: &Name, service: &Service, image: &ImageConfig) -> io::Result<
     Ok(mounts)
 }
 
-/// In the order in which the services start.
+/// Lists the usages in the order in which the services start.
 fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
     let (services, mut all) = (&spec.order.program.services, Vec::new());
     for name in start_order(services) {
@@ -104,7 +104,8 @@ fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
     Ok(all)
 }
 
-/// Creates the missing sources before any service starts. A volume gets the files of the first image that has some for it.
+/// Creates missing mount sources before any service starts. A volume is seeded from the first image that has
+/// files at its mount point.
 pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
     let (usages, paths) = (usages(spec, bundle)?, spec.paths());
     let empty = Tree::without_links(&paths.disk(), None)?.make_dirs("empty")?;
@@ -115,7 +116,7 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
         let seed = seeds.min_by_key(|dir| is_empty(dir));
         let writers: BTreeSet<(u32, u32)> =
             usages.iter().filter(|it| it.source.starts_with(source)).filter_map(|it| it.writer).collect();
-        // Root may have given files to user 1000 itself.
+        // Do not change owners for root, which may have given files to user 1000 on purpose.
         let heir = writers.first().filter(|it| writers.len() == 1 && ![0, USER].contains(&it.0));
         let job = MountShare {
             share: paths.local_share(),
@@ -133,7 +134,7 @@ pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts all that the order's service names. It can wait for the share.
+/// Mounts all of the service's volumes. Can block on the share.
 pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     let (order, paths) = (&spec.order, spec.paths());
     let Some((name, service)) = order.service.as_ref().zip(order.own_service()) else { return Ok(()) };
@@ -154,14 +155,14 @@ pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     if service.is_read_only {
         read_only.push(root.dir("")?);
     }
-    // Last, because mount points may have to be created in them.
+    // Make them read-only last, because mount points may have to be created in them.
     for mounted in read_only {
         mount_remount(through(&mounted), MountFlags::BIND | MountFlags::RDONLY | FLAGS, "")?;
     }
     Ok(())
 }
 
-/// A regular file or a directory.
+/// Opens a regular file or a directory.
 fn open(tree: &Tree, path: &Path) -> io::Result<File> {
     tree.file(path).or_else(|_| tree.dir(path))
 }
@@ -173,7 +174,7 @@ fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::
         let (_dir, entry) = root.entry(target)?;
         match File::create_new(entry) {
             Ok(file) => root.give(&file),
-            // Another service that shares the directory was faster.
+            // Another service that shares the directory created it first.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
@@ -192,7 +193,7 @@ fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::
         }
     }
     let mounted = open(root, target)?;
-    // Otherwise a mount below it could appear in other mounts of its source.
+    // Make the mount private, or nested mounts could propagate to other mounts of the same source.
     mount_change(through(&mounted), MountPropagationFlags::PRIVATE)?;
     mount_remount(through(&mounted), MountFlags::BIND | FLAGS, "")?;
     Ok(mounted)

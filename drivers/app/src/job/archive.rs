@@ -20,14 +20,14 @@ use crate::{
     tree::{relative, remove_any},
 };
 
-/// Each entry counts for at least this, which bounds their number too.
+/// Each entry counts as at least this many bytes, which also bounds the number of entries.
 const BLOCK_BYTES: u64 = 4096;
-/// Of the headers of one entry, which are read into memory.
+/// Maximum size of one entry's headers, which are read into memory.
 const HEADER_BYTES_MAX: u64 = 1 << 20;
 const WHITEOUT: &str = ".wh.";
 const OPAQUE: &str = ".wh..opq";
 
-/// What may still be unpacked or packed.
+/// The remaining allowance for unpacking or packing.
 pub(super) struct Budget {
     mib_max: u64,
     bytes: u64,
@@ -50,13 +50,13 @@ impl Budget {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Plain,
-    /// Of an image: its whiteouts delete files of earlier layers.
+    /// An image layer, whose whiteouts delete files of earlier layers.
     Layer,
     /// A layer whose owners and modes are kept.
     OwnedLayer,
 }
 
-/// Fails when more is read than has been allowed.
+/// A reader that fails when more is read than has been allowed.
 struct Metered<'a, R> {
     reader: R,
     allowed: &'a Cell<u64>,
@@ -87,7 +87,7 @@ pub(super) fn unpack(transfer: &Transfer) -> io::Result<()> {
     extract(zstd::Decoder::new(file)?, Kind::Plain, &mut Budget::new(transfer.mib_max))
 }
 
-/// Into the root directory.
+/// Extracts an archive into the root directory.
 pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io::Result<()> {
     let allowed = Cell::new(HEADER_BYTES_MAX);
     let mut archive = Archive::new(Metered { reader, allowed: &allowed });
@@ -107,7 +107,8 @@ pub(super) fn extract(reader: impl Read, kind: Kind, budget: &mut Budget) -> io:
                 if kind != Kind::Plain {
                     in_layer.extend(path.ancestors().map(Path::to_owned));
                 }
-                // Parents without entries of their own take space too.
+                // Charge the budget for parent directories that have no archive entry, because they take
+                // space too.
                 let missing = parent.ancestors().take_while(|dir| !dir.exists()).count();
                 (0..missing).try_for_each(|_| budget.charge(0))?;
                 let created = fs::create_dir_all(parent).and_then(|()| create(&mut entry, &path));
@@ -145,7 +146,7 @@ fn create(entry: &mut Entry<impl Read>, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Also sets the mode. Only a directory keeps its setgid bit.
+/// Sets the owner and the mode. Only a directory keeps its setgid bit.
 fn set_owner(header: &Header, path: &Path) -> io::Result<()> {
     let kept_bits = match header.entry_type() {
         EntryType::Directory => Some(0o3777),

@@ -16,9 +16,9 @@ use super::{
 };
 use crate::{filesystem::is_temporary, tool::Context, tree::Tree};
 
-/// An index can name another index.
+/// Maximum nesting depth of indexes, since an index can name another index.
 const INDEX_DEPTH_MAX: usize = 4;
-/// All are open at once. Docker allows 127.
+/// Maximum number of layers, all of which are open at once. Docker allows 127.
 const LAYERS_MAX: usize = 256;
 
 /// How an image is started.
@@ -32,7 +32,7 @@ pub(crate) struct ImageConfig {
     pub(crate) user: Option<String>,
     pub(crate) stop_signal: Option<String>,
     pub(crate) healthcheck: Option<Healthcheck>,
-    /// Where it was pulled from, with its digest.
+    /// The reference that the image was pulled from, with its digest.
     pub(crate) reference: Option<String>,
     /// The start of the digest of its configuration, as in `docker images`.
     pub(crate) id: Option<String>,

@@ -46,8 +46,9 @@ impl AttachShare {
     }
 }
 
-/// From ids on disk to the node's. The share's `owner` and the sandbox's user change places, so that clients of the share
-/// own that user's files. The last id stands for the node's root, which could create no mount point otherwise.
+/// Maps the ids on disk to the node's ids. The share's `owner` and the sandbox's user are swapped, so that
+/// the share's clients own that user's files. The last id maps to the node's root, which could otherwise not
+/// create mount points.
 fn id_map(owner: u32, first_id: u32) -> String {
     let ranges = [
         (0, first_id, USER),
@@ -59,9 +60,10 @@ fn id_map(owner: u32, first_id: u32) -> String {
     ranges.map(|(on_disk, on_node, count)| format!("{on_disk} {on_node} {count}\n")).concat()
 }
 
-/// A new user namespace with this map for users and groups. Only a process can create one.
+/// Creates a user namespace with this id map for users and groups. That takes a child process, `unshare`.
 ///
-/// The job's own limit covers `unshare`. A second one would need a thread, and a process with threads cannot enter the namespace.
+/// The job's own time limit covers `unshare`. A separate limit would need a thread, and a multithreaded
+/// process cannot enter the namespace.
 pub(super) fn user_namespace(map: &str) -> io::Result<File> {
     let mut command = Command::new("unshare");
     command.args(["--user", "sh", "-c", "echo; read -r _"]).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -75,7 +77,7 @@ pub(super) fn user_namespace(map: &str) -> io::Result<File> {
     namespace.context("cannot create a user namespace")
 }
 
-/// Also allows programs, which the server's own mount forbids.
+/// Also allows executing programs, which the server's own mount forbids.
 #[expect(unsafe_code, reason = "rustix has no mount_setattr")]
 fn map_ids(mount: &OwnedFd, users: &File) -> io::Result<()> {
     let attributes = libc::mount_attr {

@@ -31,16 +31,17 @@ pub(crate) const COMMAND: &str = "app-job";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Job {
-    /// From a tar archive that is compressed with zstd, to a new directory.
+    /// Unpacks a zstd-compressed tar archive into a new directory.
     Unpack(Transfer),
-    /// From an unpacked image archive, to a new directory. Returns the image's configuration.
+    /// Applies an unpacked image archive to a new directory. Returns the image's configuration.
     ApplyLayers(Transfer),
-    /// The same with the layers' owners and modes, as the sandbox's root: `owner` is the first of the sandbox's ids.
+    /// Applies layers with their owners and modes, as the sandbox's root. `owner` is the first of the
+    /// sandbox's IDs.
     ApplyOwnedLayers(Transfer),
     /// The reverse of `Unpack`.
     Pack(Transfer),
     MountShare(MountShare),
-    /// The same without the mount. A regular file stays as it is.
+    /// Seeds a share without mounting it. A regular file is left unchanged.
     SeedShare(MountShare),
     AttachShare(AttachShare),
     Merge(merge::MergeJob),
@@ -58,14 +59,14 @@ pub(crate) enum Job {
 pub(crate) struct Transfer {
     pub(crate) from: PathBuf,
     pub(crate) to: PathBuf,
-    /// Does the work, and owns the files.
+    /// User ID that does the work and owns the files.
     pub(crate) owner: u32,
     pub(crate) mib_max: u64,
 }
 
 impl Job {
     pub(crate) async fn run(&self, config: &Config) -> io::Result<String> {
-        // Not the configured program, which may have been upgraded.
+        // Run the current executable, because the file at the configured path may have been upgraded.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(&config.program).arg(COMMAND).arg(serde_json::to_string(self)?);
         serde_json::from_str::<Result<String, String>>(&program::run(&mut command).await?)?
@@ -99,7 +100,7 @@ fn confine(dir: &Path, owner: u32) -> io::Result<()> {
     become_user(owner)
 }
 
-/// The same as root of a user namespace with a sandbox's ids.
+/// Makes `dir` the root directory, and becomes root of a user namespace with a sandbox's IDs.
 fn confine_as_root(dir: &Path, first_id: u32) -> io::Result<()> {
     let users = local::user_namespace(&format!("0 {first_id} {}", scp_sandbox::IDS))?;
     chroot(dir)?;
@@ -113,7 +114,7 @@ fn become_user(owner: u32) -> io::Result<()> {
     set_thread_groups(&[])?;
     set_thread_gid(Gid::from_raw(owner))?;
     set_thread_uid(Uid::from_raw(owner))?;
-    // The change of user has cleared it.
+    // Set the signal again, because the change of user cleared it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     if getppid() == parent { Ok(()) } else { Err(io::Error::other("the supervisor has ended")) }
 }

@@ -28,15 +28,16 @@ pub(crate) struct MountShare {
     /// The instance's root, and the mount point in it.
     pub(crate) root: PathBuf,
     pub(crate) path: PathBuf,
-    /// The same mount point without other shares above it: the files to seed from.
+    /// The directory to seed the share from: the mount point as it was before other shares covered it.
     pub(crate) seed: PathBuf,
     pub(crate) owner: u32,
-    /// The seed's owners and modes are copied. Only a share on its own server has owners.
+    /// Whether the seed's owners and modes are copied. A share supports owners only on the node that serves
+    /// it.
     pub(crate) keeps_owners: bool,
-    /// A user and a group that get the files of `owner`, if the directory is among them. An import and the share's clients
-    /// create such files, which an image's own user could not change.
+    /// The user and group that take over the files of `owner`, if `owner` owns the directory. Imports and the
+    /// share's clients create such files, which the image's own user could otherwise not change.
     pub(crate) heir: Option<(u32, u32)>,
-    /// Of the instance, for a temporary name that no other instance uses.
+    /// The instance's epoch, for a temporary name that no other instance uses.
     pub(crate) epoch: u64,
 }
 
@@ -70,7 +71,7 @@ impl MountShare {
         let root = Tree::without_links(&self.root, Some(self.owner))?;
         mount_bind(through(&source), through(&root.make_dirs(&self.path)?))?;
         let mounted = root.dir(&self.path)?;
-        // Otherwise a mount below it would appear in all instances.
+        // Make the mount private, or nested mounts would propagate to all instances.
         mount_change(through(&mounted), MountPropagationFlags::PRIVATE)?;
         Ok(mount_remount(through(&mounted), MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV, "")?)
     }
@@ -78,7 +79,7 @@ impl MountShare {
     /// Copies to a temporary directory and renames that, so the first instance to finish wins.
     fn seed(&self, share: &Tree, directory: &Path) -> io::Result<()> {
         if !self.keeps_owners && fs::read_dir(&self.seed)?.next().is_none() {
-            // Never by a rename, which could replace another instance's empty directory.
+            // Do not rename, which could replace another instance's empty directory.
             return share.make_dirs(directory).map(drop);
         }
         let temporary = directory.with_file_name(format!(".scp-seed-{}", self.epoch));
@@ -86,11 +87,12 @@ impl MountShare {
         remove_any(&from)?;
         self.copy(&self.seed, share, &temporary)?;
         if self.keeps_owners {
-            // The share is local, so one sync serves an image's thousands of files.
+            // The share is local, so one `syncfs` covers all of an image's thousands of files.
             rustix::fs::syncfs(&parent)?;
         }
         let renamed = match renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE) {
-            // NFS has no such flag. The winner's directory has files, so a plain rename fails too.
+            // NFS lacks the no-replace flag. A plain rename is safe too: it fails if another instance won,
+            // because that directory is not empty.
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => rustix::fs::rename(&from, &to),
             renamed => renamed,
         };
@@ -133,7 +135,8 @@ impl MountShare {
         copy.set_modified(original.modified()?)
     }
 
-    /// The directory itself comes last, so the next instance continues an interrupted run.
+    /// Changes the owner of a tree. The directory itself comes last, so that the next instance continues an
+    /// interrupted run.
     fn hand_over(&self, share: &Tree, path: &Path, heir: (u32, u32)) -> io::Result<()> {
         let (dir, uid, gid) = (share.dir(path)?, Some(heir.0), Some(heir.1));
         for entry in fs::read_dir(through(&dir))? {
@@ -149,7 +152,7 @@ impl MountShare {
     }
 }
 
-/// A file system whose operations are all synchronous may not implement it.
+/// Syncs a file. A file system whose operations are all synchronous may not implement the call.
 fn sync(file: &File) -> io::Result<()> {
     match rustix::fs::fsync(file) {
         Ok(()) | Err(Errno::INVAL | Errno::NOSYS) => Ok(()),

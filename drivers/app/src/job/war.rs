@@ -8,12 +8,12 @@ use std::{
 
 use zip::ZipArchive;
 
-/// Of a class, a page or a library that is read into memory.
+/// Maximum size of a class, a page or a library that is read into memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Of all that is decompressed.
+/// Maximum total size of the decompressed data.
 const READ_BYTES_MAX: u64 = 1 << 30;
 
-/// How many files name each API.
+/// Number of files that refer to each servlet API, `javax` and `jakarta`.
 #[derive(Default)]
 struct Votes {
     javax: u64,
@@ -21,7 +21,8 @@ struct Votes {
     read_bytes: u64,
 }
 
-/// Its own classes and pages decide; if they name neither API, its libraries do.
+/// Whether a WAR uses `javax.servlet`. Its own classes and pages decide; if they refer to neither servlet
+/// API, its libraries do.
 pub(super) fn uses_javax(war: &Path) -> io::Result<bool> {
     let mut votes = Votes::default();
     for extensions in [&[".class", ".jsp", ".jspx", ".jspf", ".tag", "web.xml"][..], &[".jar"]] {
@@ -36,7 +37,7 @@ pub(super) fn uses_javax(war: &Path) -> io::Result<bool> {
     Ok(votes.javax > votes.jakarta)
 }
 
-/// Into the current directory, which is on the instance's bounded disk.
+/// Extracts a WAR into the current directory, which is on the instance's size-limited disk.
 pub(super) fn extract(war: &Path, dirs: &[PathBuf]) -> io::Result<()> {
     if dirs.is_empty() || war.is_dir() {
         return Ok(());
@@ -83,7 +84,7 @@ impl Votes {
         let mut bytes = Vec::new();
         self.read_bytes += file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)? as u64;
         if name.ends_with(".jar") {
-            // Tomcat reports a damaged library better.
+            // Ignore a damaged library, because Tomcat gives a better error for it.
             let _ = self.count_zip(Cursor::new(bytes), &[".class"]);
             return Ok(());
         }

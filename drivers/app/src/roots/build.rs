@@ -31,13 +31,15 @@ use tokio::{
 use crate::{Instances, filesystem::OWNER_OF_ROOTS, tool::Context, tree::remove_any};
 
 const FIRST_ID: u32 = OWNER_OF_ROOTS - IDS;
-/// apt prints a line for each download, and gives up on a silent mirror much sooner.
+/// Maximum time without output. apt prints a line for each download, and gives up on a silent mirror much
+/// sooner.
 const SILENT_MAX: Duration = Duration::from_secs(20 * 60);
-/// A build never takes the space that the node's log and databases need.
+/// Free space that a build must leave for the node's log and databases.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 const CA_FILE: &str = "trusted.pem";
 const SPACE_POLL: Duration = Duration::from_secs(1);
-/// `$1` becomes `/tmp`, because the build's ids cannot pass through the node's data directory. The inner shell waits for its ids.
+/// Script that enters the build environment. It mounts `$1` at `/tmp`, because the build's user ids cannot
+/// traverse the node's data directory. The inner shell waits for its id mapping.
 const ENTER: &str = r#"umask 022 && mount --bind "$1" /tmp && cd /tmp && shift &&
     exec unshare --user --keep-caps sh -c 'echo >&2 && read -r _ && exec "$@"' sh \
         setpriv --reuid=0 --regid=0 --clear-groups unshare --mount --pid --fork --kill-child --mount-proc \
@@ -49,14 +51,14 @@ pub fn can_build_roots() -> bool {
         .all(|it| Path::new(it).exists())
 }
 
-/// One build of a root. A node runs one at a time.
+/// One build of a root file system. A node runs one build at a time.
 pub struct RootBuild {
     dir: PathBuf,
     arguments: Vec<String>,
     fallback: Option<&'static str>,
     /// The packages' scripts can read apt's settings, so apt gets this port instead of the proxy's password.
     _forwarder: Option<Loopback>,
-    /// The CAs for apt, if they are not only the system's.
+    /// The CA certificates for apt, if they include more than the system's.
     trusted: Option<String>,
 }
 
@@ -144,7 +146,7 @@ impl RootBuild {
             .envs(std::env::vars_os().filter(|it| is_proxy(&it.0) && outbound::setting().is_none()));
         let child =
             command.stdin(Stdio::piped()).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
-        // It holds the pipe of the output open.
+        // `command` still holds the output pipe open.
         drop(command);
         let outcome = tokio::select! {
             outcome = follow(child?) => outcome,
@@ -168,7 +170,7 @@ impl RootBuild {
     }
 }
 
-/// Gives the child its ids, and reads its messages until it ends.
+/// Writes the child's id mapping, and reads its messages until it exits.
 async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
     let mut lines = BufReader::new(child.stderr.take().expect("its messages are piped")).split(b'\n');
     let (mut packages, mut errors) = (BTreeSet::new(), Vec::new());
@@ -193,7 +195,8 @@ async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
     }
 }
 
-/// The errors of apt and dpkg, without mmdebstrap's own, which only repeat the command.
+/// Whether a line is an error of apt or dpkg. mmdebstrap's own errors are left out, because they only repeat
+/// the command.
 fn is_cause(line: &str) -> bool {
     (line.starts_with("E: ") || line.starts_with("dpkg: error"))
         && !["failed: ", "Some index files", "mmdebstrap failed"].iter().any(|it| line.contains(it))

@@ -26,7 +26,7 @@ impl Instances {
         Ok(filesystem::unpack_root(&self.config, digest, archive).await?.join("tree"))
     }
 
-    /// The instances that use a program, library or JAR of the node which has been replaced since.
+    /// Returns the instances that use a program, library or JAR that has since been replaced on the node.
     pub fn outdated(&self) -> io::Result<BTreeSet<Epoch>> {
         let outdated = self.keys()?.into_iter().filter(|key| {
             let paths = self.config.instance(*key);

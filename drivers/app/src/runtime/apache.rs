@@ -15,10 +15,10 @@ use crate::{
     tree::through,
 };
 
-/// What `.htaccess` files commonly use.
+/// The modules that `.htaccess` files commonly use.
 const MODULES: &str = "authz_core authz_host authz_user authz_groupfile authn_core authn_file auth_basic access_compat \
     alias dir env mime rewrite setenvif headers expires filter deflate autoindex negotiation remoteip reqtimeout";
-/// What a PHP process typically needs beyond shared memory.
+/// Memory that a PHP process typically needs beyond shared memory.
 const WORKER_MIB: u64 = 20;
 
 pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
@@ -32,14 +32,14 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
     text.extend(MODULES.split(' ').map(load));
     text += &workers(site)?;
     let host = order.hosts.iter().find(|host| !host.contains('*')).map_or("localhost", String::as_str);
-    // With the scheme, so that Apache's own redirects keep it.
+    // Include the scheme, so that Apache's own redirects keep it.
     text += &format!("ServerName {}\n", quoted(&format!("https://{host}:443")));
     text += include_str!("apache.conf");
     text += &format!(
         "LimitRequestLine {HEADER_BYTES_MAX}\nLimitRequestFieldSize {HEADER_BYTES_MAX}\nLimitRequestFields {HEADERS_MAX}\n"
     );
     if let Some(file) = order.program.serving.as_ref().and_then(|it| it.login_file.as_ref()) {
-        // In addition to what directories require.
+        // This login is required in addition to any access rules of individual directories.
         text += &format!(
             "<Location />\n  AuthType Basic\n  AuthName Restricted\n  AuthUserFile {}\n  AuthMerging And\n  Satisfy All\n  \
              Require valid-user\n</Location>\n",
@@ -85,7 +85,7 @@ fn workers(site: &Site) -> io::Result<String> {
         php::version(&site.files.programs).ok_or_else(|| io::Error::other("its root has no PHP"))?;
     let module = if version.starts_with("7.") { "php7_module" } else { "php_module" };
     let workers = (site.spec.order.memory_mib / WORKER_MIB).clamp(4, 256);
-    // An idle connection would hold a process.
+    // Keep-alive is off, because an idle connection would tie up a worker process.
     Ok(format!(
         "{}LoadModule {module} {}/libphp{version}.so\n\
          StartServers 2\nMinSpareServers 2\nMaxSpareServers 6\nMaxRequestWorkers {workers}\n\
@@ -96,15 +96,18 @@ fn workers(site: &Site) -> io::Result<String> {
     ))
 }
 
-/// PHP resolves links, and code derives its URL from the part of `__DIR__` below `DOCUMENT_ROOT`. So the prefix is a real
-/// directory. A document root within the package stays a link unless it has the prefix's name: its code needs `../vendor`.
+/// Whether the package is mounted at its URL prefix instead of linked there. PHP resolves symlinks, and code
+/// derives its URL from the part of `__DIR__` below `DOCUMENT_ROOT`, so the prefix must be a real directory.
+/// A document root inside the package stays a symlink unless it has the prefix's name, because its code needs
+/// `../vendor`.
 fn is_mounted_below_prefix(program: &Program) -> bool {
     let is_empty = |path: &str| url_path(path).is_ok_and(|path| path.is_empty());
     let has_apache = program.runtime == Runtime::Php && program.command.is_none();
     has_apache && program.serving.is_some() && !is_empty(&program.prefix) && is_empty(&program.document_root)
 }
 
-/// Shows the package with all mounts in it at its prefix. Tasks get it too, since they read the paths that pages have cached.
+/// Mounts the package, including nested mounts, at its URL prefix. Tasks get this mount too, because they
+/// read paths that web requests have cached.
 pub(crate) fn mount_below_prefix(program: &Program, files: &Filesystem) -> io::Result<()> {
     if !is_mounted_below_prefix(program) {
         return Ok(());
@@ -158,8 +161,9 @@ fn directories(site: &Site, documents: &str) -> io::Result<String> {
     Ok(text)
 }
 
-/// Whether `index.php` handles the paths that are no files, and no `.htaccess` says so. In a site of many scripts such a path
-/// is a 404. WordPress has many, and writes its `.htaccess` on one instance only.
+/// Whether `index.php` should handle URLs that match no file, although no `.htaccess` says so. In a site with
+/// many scripts, such a URL is a 404. WordPress has many scripts, and writes its `.htaccess` on one instance
+/// only.
 fn has_front_controller(names: &[String]) -> bool {
     let has = |name: &str| names.iter().any(|it| it == name);
     let is_alone = names.iter().filter(|name| name.ends_with(".php")).count() == 1;

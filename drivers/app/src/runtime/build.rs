@@ -7,18 +7,18 @@ use scp_model::app::{Runtime, settings::Registries};
 use super::{Launch, Site, java};
 use crate::{filesystem::image_dir, tree::Tree};
 
-/// Where `build-image.sh` leaves skopeo's messages.
+/// The file in which `build-image.sh` leaves skopeo's messages.
 const PULL_ERRORS: &str = "tmp/pull-errors";
-/// Names the image that a build of services is pulling.
+/// File that names the image which a build of services is currently pulling.
 const PULLED_IMAGE: &str = "tmp/pulled-image";
-/// Its arguments are pairs of an image and its directory.
+/// Pulls several images. Its arguments are pairs of an image and its directory.
 const PULL_EACH: &str = concat!(
     r#"rm -rf "${2%/*}"; while [ $# -gt 0 ]; do (mkdir -p "$2"; cd "$2"; "#,
     r#"printf '%s\n' "$1" | tee /tmp/pulled-image >image-reference; "#,
     include_str!("build-image.sh"),
     "); shift 2; done"
 );
-/// Parts of skopeo's messages, and what they mean. The first that occurs decides.
+/// Substrings of skopeo's error messages, with their explanations. The first match wins.
 const PULL_FAILURES: [(&[&str], &str); 8] = [
     (&["no space left"], "the image is larger than the build's disk"),
     (&["unknown authority"], "the registry's certificate is not trusted; push with --registry-ca FILE"),
@@ -36,7 +36,7 @@ const PULL_FAILURES: [(&[&str], &str); 8] = [
     ),
 ];
 
-/// Why a pull has failed, from the files of its sandbox.
+/// Reads why a pull failed from the files of its sandbox.
 pub(crate) fn pull_failure(root: &Tree) -> String {
     let errors = root.read(PULL_ERRORS).unwrap_or_default().to_lowercase();
     let last = errors.trim_end().lines().next_back().unwrap_or_default();

@@ -9,13 +9,14 @@ use scp_model::{
 
 use crate::{layout::Spec, tree::Tree};
 
-/// A static program that only reaps orphans: the first process of every sandbox, whatever its root has.
+/// The first process of every sandbox, whatever its root contains: a static program that only reaps orphans.
 pub(crate) const INIT: &str = "/usr/bin/catatonit";
 pub(super) const CATALINA: &str = "/usr/share/tomcat10/bin/catalina.sh";
 const SKOPEO: &str = "/usr/bin/skopeo";
 const MIGRATION_DIR: &str = "/usr/share/tomcat-jakartaee-migration/lib";
 
-/// The Debian packages that provide a runtime on this node's release. The first gives it its version.
+/// The Debian packages that provide a runtime on this node's Debian release. The first package determines the
+/// runtime's version.
 pub fn packages(runtime: Runtime) -> Vec<String> {
     let (software, suite) = (Software::Language(runtime), scp_host::os::suite());
     let own = software.recipes().find(|recipe| recipe.suite.codename() == suite);
@@ -29,7 +30,8 @@ pub(super) fn migration_tool(programs: &Tree) -> Option<String> {
     Some(format!("{MIGRATION_DIR}/{name}"))
 }
 
-/// The version in the name of the package that an instance would run; empty if its name has none. None: it is not installed.
+/// The version in the name of the package that an instance would run, or empty if the name has none. `None`
+/// if it is not installed.
 fn installed(runtime: Runtime, node: &Tree) -> Option<String> {
     let has = |paths: &[&str]| paths.iter().all(|path| node.has(path));
     let has_apache = has(&["/usr/sbin/apache2", "/etc/mime.types"]);

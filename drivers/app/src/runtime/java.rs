@@ -18,9 +18,10 @@ use crate::{
 
 /// Tomcat's configuration and working files.
 const BASE: &str = "/var/lib/tomcat";
-/// Answered by a valve of the application's context, so only if that has started.
+/// Readiness path. A valve of the application's context serves it, so it responds only if the context has
+/// started.
 const READY_PATH: &str = "/.scp-ready";
-/// The JVM needs about this much beside its heap.
+/// Approximate memory that the JVM needs in addition to its heap, in MiB.
 const NOT_HEAP_MIB: u64 = 160;
 
 #[derive(PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
     let heap_mib = memory_mib.saturating_sub(NOT_HEAP_MIB).clamp(memory_mib / 3, memory_mib * 3 / 4);
     let environment = &mut launch.process.environment;
     let options = environment.entry("JAVA_OPTS".into()).or_default();
-    // The last of repeated options counts.
+    // If an option is repeated, the JVM uses the last value.
     *options = format!("-Xmx{heap_mib}m -XX:+ExitOnOutOfMemoryError -Djava.awt.headless=true {options}");
     let has = |name: &str| site.files.root.has(format!("{CODE_DIR}/{name}"));
     if !has("app.war") && has("app.jar") {
@@ -122,7 +123,8 @@ fn context_name(site: &Site) -> String {
     site.prefix.strip_prefix('/').map_or("ROOT".into(), |path| path.replace('/', "#"))
 }
 
-/// Has Tomcat serve the package's directory itself, which the build has expanded. Returns commands as [`deploy`] does.
+/// Makes Tomcat serve the package's directory in place, into which the build has expanded the WAR. Returns
+/// shell commands, like [`deploy`].
 async fn deploy_persistent(site: &Site<'_>, war: &str) -> io::Result<String> {
     let has_own_build = site.spec.order.program.build_command.is_some();
     if war != "." || has_own_build && uses_javax(site, war, Vec::new()).await? {
@@ -132,7 +134,8 @@ async fn deploy_persistent(site: &Site<'_>, war: &str) -> io::Result<String> {
         ));
     }
     site.files.own.link(format!("{BASE}/webapps/{}", context_name(site)), CODE_DIR)?;
-    // Applications also write below Tomcat's base and in their working directory. Neither may be served or lost.
+    // Applications also write below Tomcat's base and in their working directory. Those files must neither be
+    // served nor lost.
     let links = ["conf", "lib", "temp", "webapps", "work"].map(|name| format!("{BASE}/{name}")).join(" ");
     Ok(format!(
         "export CATALINA_BASE={HOME_DIR}/tomcat && mkdir -p $CATALINA_BASE/logs && cd $CATALINA_BASE && \

@@ -28,13 +28,13 @@ use crate::{
     tree::relative,
 };
 
-/// Where the process listens when the supervisor's front server has [`PORT`].
+/// The port on which the process listens when the supervisor's front server occupies [`PORT`].
 const INNER_PORT: u16 = PORT + 1;
-/// What every server takes of a request's headers: the router's 64 KiB, and the headers that it adds.
+/// The header size that every server accepts: the router's 64 KiB, plus the headers that the router adds.
 pub(crate) const HEADER_BYTES_MAX: usize = 72 << 10;
 pub(crate) const HEADERS_MAX: usize = 1000;
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// A virtual environment holds absolute paths, so it is built where it will run.
+/// Path of the virtual environment. It holds absolute paths, so it is built where it will run.
 const VENV: &str = "/app/.scp/venv";
 /// Python's servers that do not read `SCRIPT_NAME`.
 const ASGI_SERVERS: [&str; 5] = ["uvicorn", "daphne", "hypercorn", "granian", "fastapi"];
@@ -42,16 +42,16 @@ const ASGI_SERVERS: [&str; 5] = ["uvicorn", "daphne", "hypercorn", "granian", "f
 /// How an instance's process is run.
 pub(crate) struct Launch {
     pub(crate) process: Process,
-    /// Where the process listens.
+    /// The port on which the process listens.
     pub(crate) port: u16,
     pub(crate) front: Option<Front>,
-    /// It finishes requests in progress when its main process gets this signal.
+    /// The signal that makes the main process finish the requests in progress.
     pub(crate) graceful_signal: Option<Signal>,
     /// A path below the prefix that has status 200 only if the server has loaded the application.
     pub(crate) ready_path: Option<&'static str>,
 }
 
-/// What the supervisor does in front of a process that cannot do it itself.
+/// Features that the supervisor provides in front of a process that lacks them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Front {
     pub(crate) prefix: String,
@@ -62,13 +62,13 @@ pub(crate) struct Front {
 
 #[derive(Debug, Clone)]
 pub(crate) struct StaticDir {
-    /// With the prefix, and without a final `/`.
+    /// URL path, including the prefix and without a trailing `/`.
     pub(crate) url: String,
-    /// In the sandbox.
+    /// The directory's path in the sandbox.
     pub(crate) dir: String,
 }
 
-/// What a runtime decides from.
+/// The inputs from which a runtime derives its configuration.
 struct Site<'a> {
     spec: &'a Spec,
     files: &'a Filesystem,
@@ -77,7 +77,7 @@ struct Site<'a> {
     static_dirs: Vec<StaticDir>,
 }
 
-/// Empty, or with a leading and no final `/`.
+/// Normalises a URL path: empty, or with a leading and no trailing `/`.
 pub(crate) fn url_path(path: &str) -> io::Result<String> {
     Ok(relative(path)?.iter().map(|name| format!("/{}", name.display())).collect())
 }
@@ -120,7 +120,7 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
     Ok(launch)
 }
 
-/// The longest URL first.
+/// The static directories, longest URL first.
 fn static_dirs(program: &Program, prefix: &str, code_dir: &str) -> io::Result<Vec<StaticDir>> {
     let mut dirs = Vec::new();
     for (url, dir) in &program.static_dirs {
@@ -133,11 +133,11 @@ fn static_dirs(program: &Program, prefix: &str, code_dir: &str) -> io::Result<Ve
     Ok(dirs)
 }
 
-/// The order's variables override an image's, which override the runtime's.
+/// Builds the environment. The application's variables override an image's, which override the runtime's.
 fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     let order = &site.spec.order;
     let mut defaults = vec![("PATH", PATH)];
-    // As under Docker, a service gets no locale, which its image may lack.
+    // As under Docker, set no locale for a service, because its image may lack that locale.
     defaults.extend((!order.program.is_composed()).then_some(("LANG", "C.UTF-8")));
     defaults.extend(order.program.is_composed().then(|| ("HOSTNAME", site.spec.hostname())));
     defaults.extend(site.files.root_env.iter().filter_map(|pair| pair.split_once('=')));
@@ -177,7 +177,7 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     raise_header_limits(order.program.runtime, &mut environment);
     let first = match order.program.runtime {
         Runtime::Python => {
-            // For a package without dependencies, which has no virtual environment.
+            // A package without dependencies has no virtual environment, so link the system's Python.
             site.files.platform.link("bin/python", "/usr/bin/python3")?;
             format!("{VENV}/bin:")
         }
@@ -189,7 +189,8 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     Ok(environment)
 }
 
-/// The application's own options come last, and so take precedence.
+/// Adds options that raise the runtime's header size limit. The application's own options come last, and so
+/// take precedence.
 fn raise_header_limits(runtime: Runtime, environment: &mut BTreeMap<String, String>) {
     let (name, options) = match runtime {
         Runtime::Node => ("NODE_OPTIONS", format!("--max-http-header-size={HEADER_BYTES_MAX}")),
@@ -279,9 +280,10 @@ fn entry_point(image: Option<&ImageConfig>) -> io::Result<Vec<String>> {
     }
 }
 
-/// An image's only TCP port, or its port for HTTP. `PORT` is set to it, so it does not matter whether the image reads that.
+/// Returns an image's only TCP port, or its HTTP port. `PORT` is set to the same value, so it does not matter
+/// whether the image reads that variable.
 fn exposed_port(image: &ImageConfig, program: &Program) -> Option<u16> {
-    /// FTP, SSH, mail, TLS, databases and caches.
+    /// Well-known ports that do not serve plain HTTP: FTP, SSH, mail, TLS, databases and caches.
     const OTHER_SERVICES: [u16; 11] = [21, 22, 25, 443, 587, 2222, 3306, 5432, 6379, 8443, 11211];
     let may_be_http = |port: &u16| program.honours_image && !OTHER_SERVICES.contains(port);
     match &image.tcp_ports()[..] {

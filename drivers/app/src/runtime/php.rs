@@ -31,7 +31,7 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
         ("log_errors", "On"),
         ("expose_php", "Off"),
         ("session.save_path", &sessions),
-        // Debian leaves old sessions to a cron job.
+        // Enable PHP's session cleanup, which Debian leaves to a cron job.
         ("session.gc_probability", "1"),
         ("sendmail_path", "/usr/sbin/sendmail -t -i"),
         ("mysqli.default_socket", "/run/mysqld/mysqld.sock"),
@@ -59,7 +59,8 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
     Ok(())
 }
 
-/// Keywords and expressions such as `Off` and `E_ALL & ~E_NOTICE` must not be quoted; all else must.
+/// Formats a value for `php.ini`. Keywords and expressions such as `Off` and `E_ALL & ~E_NOTICE` must not be
+/// quoted, and everything else must be.
 fn ini_value(value: &str) -> String {
     let is_word = value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
     let is_expression = value.contains("E_")

@@ -44,9 +44,10 @@ impl Patterns {
     }
 }
 
-/// For a directory that Apache reaches at the path `served`.
+/// Generates the rules for a directory that Apache reaches at the path `served`.
 ///
-/// An `.htaccess` can override every `Require`, with `Satisfy any` or its own `<If>`. It cannot grant what `Redirect` refuses.
+/// An `.htaccess` can override every `Require`, with `Satisfy any` or its own `<If>`. It cannot grant what
+/// `Redirect` refuses.
 pub(super) fn apache(serving: &Serving, served: &str, directory: &str) -> String {
     fn escape(text: &str) -> String {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'/';
@@ -61,7 +62,7 @@ pub(super) fn apache(serving: &Serving, served: &str, directory: &str) -> String
     format!("<If \"({is_private}){is_not_allowed} && -f %{{REQUEST_FILENAME}}\">\n  Redirect 403\n</If>\n")
 }
 
-/// Tomcat's `rewrite.config`.
+/// Generates Tomcat's `rewrite.config`.
 pub(super) fn tomcat(serving: &Serving) -> String {
     fn escape(text: &str) -> String {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '/';

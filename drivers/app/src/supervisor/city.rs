@@ -13,7 +13,7 @@ use crate::{
     tree::{Tree, relative},
 };
 
-/// In a sandbox.
+/// Path of the CA bundle inside a sandbox.
 pub(crate) const CA_BUNDLE: &str = "/run/scp/ca-certificates.crt";
 const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The bundle that an image came with.
@@ -27,7 +27,7 @@ pub(super) fn read(instance: &Instance) -> City {
 
 /// Writes the files now, and again whenever the settings change.
 pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
-    // A kept root has the link already.
+    // Read the bundle from the unmodified image, because a persistent root already has the link in its place.
     let unchanged = || Tree::rooted(&files.package, None)?.read(SYSTEM_BUNDLE);
     if let Some(Ok(bundle)) = files.image.as_ref().map(|_| unchanged()) {
         files.platform.write(IMAGE_BUNDLE, bundle, 0o644)?;
@@ -45,7 +45,7 @@ pub(super) fn follow(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         loop {
             super::next_second().await;
             let current = version();
-            // The instance's disk may be full now, and not later.
+            // If the write fails, retry on the next round: the instance's disk may be full only temporarily.
             if current != written && write(&instance, &platform).is_ok() {
                 written = current;
             }
@@ -63,7 +63,7 @@ fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
         platform.write("cacerts", java_key_store(&bundle), 0o644)?;
     }
     platform.write("ca-certificates.crt", bundle, 0o644)?;
-    // msmtp uses it for a mail without a From header.
+    // msmtp uses this sender for a mail without a From header.
     let sender = city.mail.map_or_else(|| format!("{}@localhost", order.name), |relay| relay.sender);
     platform.write(
         "bin/sendmail",
@@ -72,7 +72,8 @@ fn write(instance: &Instance, platform: &Tree) -> io::Result<()> {
     )
 }
 
-/// In the format JKS, with the customary password. `keytool` would take a second for each instance.
+/// Builds a key store in JKS format, with the customary password. `keytool` would take a second for each
+/// instance.
 fn java_key_store(bundle: &str) -> Vec<u8> {
     const MAGIC: u32 = 0xFEED_FEED;
     const VERSION: u32 = 2;
@@ -83,7 +84,7 @@ fn java_key_store(bundle: &str) -> Vec<u8> {
     for (alias, certificate) in certificates.iter().enumerate() {
         store.extend(TRUSTED_CERTIFICATE.to_be_bytes());
         store.extend(text(&alias.to_string()));
-        // When it was added.
+        // The entry's creation time.
         store.extend(0u64.to_be_bytes());
         store.extend(text("X.509"));
         store.extend((certificate.len() as u32).to_be_bytes());

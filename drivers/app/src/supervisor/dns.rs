@@ -34,7 +34,8 @@ const IPV4_QUESTION: [u8; 4] = [0, 1, 0, 1];
 /// A pointer to the question's name, its type and class, a TTL of 60 seconds, and the address's length.
 const IPV4_RECORD: [u8; 12] = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4];
 
-/// None: the sandbox is not a service's, or its image needs the port.
+/// The address of the sandbox's DNS server. `None` if the sandbox is not a service's, or the image needs the
+/// DNS port itself.
 pub(crate) fn address(order: &EnsureInstance, image: Option<&ImageConfig>) -> Option<Ipv4Addr> {
     (order.program.is_composed() && !image?.tcp_ports().contains(&PORT)).then_some(ADDRESS)
 }
@@ -72,7 +73,7 @@ async fn forward(instance: &Instance, query: &[u8]) -> io::Result<Vec<u8>> {
     Ok(answer)
 }
 
-/// Clients repeat a query whose answer is lost, so errors are ignored.
+/// Serves DNS queries. Errors are ignored, because clients repeat a query whose response is lost.
 async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
     let (hosts, permits) = (filesystem::hosts(&instance.spec), Arc::new(Semaphore::new(FORWARDED_MAX)));
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];

@@ -26,7 +26,7 @@ use crate::{
 
 const PATHS_NAMED_MAX: usize = 8;
 
-/// Names the files that a release will not see, and refuses it if documents are among them.
+/// Reports the files that a release will not see, and rejects the release if they include documents.
 pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     let order = &instance.spec.order;
     let Some((persistence, image)) = order.persistence.as_ref().zip(files.image.as_ref()) else {
@@ -66,7 +66,8 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     Ok(())
 }
 
-/// As under Compose, a service's new image starts without the files outside its volumes. A new release warns of documents.
+/// Warns if a service's new image will hide documents. As under Compose, a new image starts without the files
+/// outside its volumes. Only a new release warns.
 pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io::Result<()> {
     let (order, dir) = (&instance.spec.order, instance.paths.local_share());
     let Some(service) = instance.spec.member().filter(|_| !order.waits_for_services) else { return Ok(()) };
@@ -91,7 +92,7 @@ pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io:
     Ok(())
 }
 
-/// The root that is in use, if the next release has another.
+/// The root that is in use, whose files become hidden when the next release uses another root.
 struct Hidden {
     id: String,
     /// The directories whose files are on the share anyway.
@@ -114,7 +115,7 @@ fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Resul
     Ok(Some(Hidden { id, kept, document: document.map(|it| Path::new("/").join(it)) }))
 }
 
-/// Shows a task the files of the other images.
+/// Returns the mounts that let a task see the files written to other images' roots.
 pub(super) async fn mounts(instance: &Instance, files: &Filesystem) -> io::Result<Vec<Mount>> {
     let order = &instance.spec.order;
     let own = kept_root::name(order, files.image.as_ref()).filter(|_| order.work != Work::Web);

@@ -46,21 +46,23 @@ use crate::runtime::{Front, HEADER_BYTES_MAX, HEADERS_MAX, Launch};
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 const CONNECTIONS_MAX: usize = 2048;
-/// For each direction of a connection, and therefore for the headers of a request.
+/// Buffer limit for each direction of a connection, and therefore for the headers of a request.
 const BUFFER_BYTES_MAX: usize = HEADER_BYTES_MAX;
-/// As long as the router holds a request: a persistent instance has no peer that could answer while its process restarts.
+/// How long to wait for the process to accept a connection. It equals the time for which the router holds a
+/// request, because a persistent instance has no peer that could answer during a restart.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
-/// Many servers open their port before they can answer. The wait is short, because a health check may call the application itself.
+/// Initial wait for a healthy response, because many servers open their port before they can respond. It is
+/// short because a health check may call the application itself.
 const HEALTH_PATIENCE: Duration = Duration::from_secs(5);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(50);
-/// For the request of a connection that was accepted just before the listener closed.
+/// Time allowed for the request on a connection that was accepted just before the listener closed.
 const LAST_REQUEST_WITHIN: Duration = Duration::from_millis(100);
 
 struct Server {
     instance: Arc<Instance>,
     front: Front,
     files: StaticFiles,
-    /// The process's.
+    /// The port of the process.
     port: u16,
     /// The instance's identity, and whether the process itself speaks TLS too.
     tls: Option<Identity>,
@@ -71,7 +73,7 @@ struct Server {
 struct Connection {
     server: Arc<Server>,
     peer: std::net::IpAddr,
-    /// It is the router's connection to a persistent instance, and not a health check.
+    /// Set for the router's connection to a persistent instance, as opposed to a health check.
     awaits_health: bool,
     upstream: Mutex<Option<SendRequest<Incoming>>>,
 }
@@ -79,7 +81,7 @@ struct Connection {
 /// A listener with its connections.
 pub(super) struct Listening {
     accepting: JoinHandle<()>,
-    /// Each connection has a receiver.
+    /// Each connection holds a receiver of this channel.
     is_closing: watch::Sender<bool>,
 }
 
@@ -93,7 +95,7 @@ impl Listening {
     }
 }
 
-/// Listens where the instance needs it. Returns the listener for the router, if the instance is persistent.
+/// Opens the front server's listeners. Returns the listener for the router, if the instance is persistent.
 pub(super) fn listen(
     instance: &Arc<Instance>,
     launch: &Launch,
@@ -148,7 +150,8 @@ impl Server {
         Listening { accepting, is_closing }
     }
 
-    /// Passes a response on, once what the application wrote for it is durable. A cookie may stand for a new session file.
+    /// Forwards a response only after the application's writes are durable, because a cookie may refer to a
+    /// new session file.
     async fn synced(&self, method: &Method, response: Response<Incoming>) -> io::Result<Response<Body>> {
         let has_written = !matches!(*method, Method::GET | Method::HEAD)
             || response.headers().contains_key(header::SET_COOKIE);
@@ -163,7 +166,7 @@ impl Server {
     }
 }
 
-/// An application may write while it sends its page, so the end of the page waits for another sync.
+/// Delays the end of a body until another sync, because an application may write while it sends its page.
 fn synced_at_end(body: Incoming, syncer: Arc<Syncer>) -> Body {
     let frames = futures::stream::unfold(Some((body, syncer)), async |rest| {
         let (mut body, syncer) = rest?;
@@ -226,7 +229,8 @@ impl Connection {
         }
         let Some(rest) = rest else { return Ok(empty(StatusCode::NOT_FOUND)) };
         if !self.peer.is_loopback() {
-            // The process sees loopback as its peer, and trusts that.
+            // Reset the forwarding headers, because the process sees loopback as its peer and therefore
+            // trusts them.
             forget_forwarding(request.headers_mut());
             request.headers_mut().insert("x-forwarded-for", value(&self.peer.to_string())?);
         }
@@ -286,7 +290,8 @@ impl Connection {
                         && instance.is_starting.load(Relaxed)
                         && opened.get_or_insert_with(Instant::now).elapsed() < HEALTH_PATIENCE =>
                 {
-                    // A server with one thread would wait for its request, and not answer the health check.
+                    // Close the unused connection: a single-threaded server would wait for a request on it,
+                    // and not answer the health check.
                     drop(early);
                     sleep(CONNECT_INTERVAL).await;
                 }
@@ -320,7 +325,7 @@ fn forget_forwarding(headers: &mut HeaderMap) {
     }
 }
 
-/// A redirect within the application, by a process that does not know the prefix.
+/// Adds the prefix to a redirect within the application, for a process that does not know the prefix.
 fn with_prefix(location: &HeaderValue, host: Option<&HeaderValue>, prefix: &str) -> Option<String> {
     let location = location.to_str().ok()?;
     let path = match location.split_once("://").filter(|_| !location.starts_with('/')) {

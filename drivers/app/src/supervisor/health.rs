@@ -16,18 +16,18 @@ use super::{
 };
 use crate::runtime::url_path;
 
-/// A worker that fails in its first moments has not started.
+/// How long a worker must run to count as started.
 pub(super) const PROCESS_SETTLES_AFTER: Duration = Duration::from_secs(2);
 
 const FRAMES_MAX: usize = 64;
 const NEXT_FRAME_WITHIN: Duration = Duration::from_millis(100);
 
-/// With a sentence that says why.
+/// The result of a health check, with a sentence that gives the reason.
 pub(super) enum Verdict {
     Good,
-    /// It answers, so it is alive, but a new instance is not healthy like this.
+    /// The instance responds, so it is alive, but a new instance does not count as healthy.
     Bad(String),
-    /// The same with status 500, which unlike 502 or 503 does not mean "not yet".
+    /// The check failed with status 500, which unlike 502 or 503 does not mean "not yet".
     Broken(String),
     Silent(String),
 }
@@ -37,7 +37,7 @@ struct Answer {
     is_empty: bool,
 }
 
-/// It has no timeout.
+/// Runs one health check, without a timeout.
 pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
     let program = &instance.spec.order.program;
     if program.health.kind == HealthKind::Process {
@@ -50,7 +50,8 @@ pub(super) async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
         }
         return check.run(&prepared.launch.process).await;
     }
-    // A front server would accept the connection in place of the process.
+    // Check the process's own port, because the front server would accept the connection even if the process
+    // is down.
     if (program.health.kind == HealthKind::Port || prepared.launch.front.is_some())
         && instance.network.connect(prepared.launch.port).await.is_err()
     {
@@ -127,7 +128,8 @@ async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, path: 
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
         let (status, mut body) = (response.status(), response.into_body());
         let mut is_empty = true;
-        // All of an ordinary page, so that the server logs no broken connection; not all of an endless stream.
+        // Read all of an ordinary page, so that the server logs no broken connection, but not all of an
+        // endless stream.
         let mut patience = Duration::MAX;
         for _ in 0..FRAMES_MAX {
             let Ok(Some(Ok(frame))) = tokio::time::timeout(patience, body.frame()).await else { break };
@@ -137,7 +139,7 @@ async fn request(stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, path: 
         Ok(Answer { status, is_empty })
     };
     let drive = async {
-        // The answer reports its errors.
+        // Errors of the connection surface through the response.
         let _ = connection.await;
         std::future::pending().await
     };

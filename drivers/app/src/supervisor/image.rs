@@ -26,9 +26,9 @@ use crate::{filesystem::Filesystem, job::image::Healthcheck};
 /// Docker's default for a check's interval and for its timeout.
 const CHECK_DEFAULT: Duration = Duration::from_secs(30);
 const RETRIES_DEFAULT: u32 = 3;
-/// Of any time in a check: the most that a user can state for a start.
+/// Limit on every duration in a check: the longest start time that a user can state.
 const TIME_MAX: Duration = Duration::from_secs(3600);
-/// Each check starts a process.
+/// Pause between checks, each of which starts a process.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const OUTPUT_BYTES_KEPT: u64 = 200;
 const SIGNALS: [(&str, Signal); 9] = [
@@ -70,7 +70,7 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
     };
     match refusal {
         Some(why) if files.account.is_some() => return Err(io::Error::other(why)),
-        // What release 0.3 has deployed must keep starting.
+        // Only warn: applications that release 0.3 deployed must keep starting.
         Some(why) if order.work == Work::Web && order.persistence.is_none() => {
             instance.log.note(&format!("warning: {why}"));
         }
@@ -83,7 +83,7 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
 pub(super) struct EntryPoint {
     stop_signal: Signal,
     pub(super) ports: Vec<u16>,
-    /// None: the image has none, or the user has stated another.
+    /// `None` if the image has no health check, or the user has stated another.
     pub(super) check: Option<Check>,
 }
 
@@ -111,14 +111,15 @@ impl EntryPoint {
         })
     }
 
-    /// Returns when nothing is left to wait for.
+    /// Sends the stop signal, and waits for the processes to exit.
     pub(super) async fn stop(&self, sandbox: &Sandbox) {
         let is_handled = handles(sandbox.first(), self.stop_signal);
         sandbox.signal_first(self.stop_signal);
         if is_handled {
             sandbox.first_ended().await;
         } else {
-            // The kernel drops a signal that PID 1 does not handle. It may be a shell that waits for the real server.
+            // Signal all processes, because the kernel drops a signal that PID 1 does not handle. PID 1 may
+            // be a shell that waits for the real server.
             sandbox.signal_all(self.stop_signal);
             sandbox.wait_until_empty().await;
         }
@@ -133,7 +134,7 @@ fn handles(process: Pid, signal: Signal) -> bool {
     let masks =
         status.lines().filter_map(|line| line.strip_prefix("SigCgt:").or(line.strip_prefix("SigBlk:")));
     let mut masks = masks.filter_map(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    // This system call unblocks the signals while it waits.
+    // A process that waits for signals has them unblocked during that system call, so also check `wchan`.
     masks.any(|mask| mask & (1 << (signal.as_raw() - 1)) != 0) || read("wchan").contains("sigtimedwait")
 }
 
@@ -143,11 +144,11 @@ pub(super) struct Check {
     arguments: Vec<String>,
     pub(super) interval: Duration,
     timeout: Duration,
-    /// After so long, Docker would call a new container unhealthy.
+    /// Time after which Docker would call a new container unhealthy.
     pub(super) start_within: Duration,
-    /// The same for one that was healthy.
+    /// Time after which a service that was healthy counts as failed.
     pub(super) fails_after: Duration,
-    /// When it last ran, and what was wrong.
+    /// When the check last ran, and its error, if any.
     last: Cell<Option<(Instant, Option<String>)>>,
 }
 
@@ -174,7 +175,8 @@ impl Check {
         })
     }
 
-    /// A success holds for the check's interval. A failure counts as silence, so a lasting one leads to a restart.
+    /// Runs the check. A success is valid for the check's interval. A failure counts as silence, so a lasting
+    /// one leads to a restart.
     pub(super) async fn run(&self, main: &Process) -> Verdict {
         let last = self.last.take();
         match &last {
@@ -186,7 +188,7 @@ impl Check {
             Some((_, None)) | None => {}
         }
         let process = Process { arguments: self.arguments.clone(), ..main.clone() };
-        // In a task that is never cancelled: a process that nobody waits for keeps the sandbox from ending.
+        // Use a task that is never cancelled: an unreaped process keeps the sandbox from ending.
         let result = tokio::spawn(execute(self.instance.clone(), process, self.timeout)).await;
         let error = result.unwrap_or_else(|error| Err(error.into())).err();
         let why = error.map(|error| format!("the image's HEALTHCHECK failed: {error}"));
@@ -214,7 +216,7 @@ async fn execute(instance: Arc<Instance>, process: Process, limit: Duration) -> 
         status = timeout(limit, status) => status,
     };
     let Ok(status) = status else {
-        // runc has made it the leader of a group. It may have ended since.
+        // Kill the process group, whose leader runc has made this process. It may already have exited.
         let _ = kill_process_group(pid, Signal::KILL);
         return Err(io::Error::other(format!("it did not end within {:.1} s", limit.as_secs_f64())));
     };

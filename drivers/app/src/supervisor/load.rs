@@ -6,7 +6,8 @@ use scp_model::app::order::Load;
 
 /// The time constant of the moving average, in seconds.
 const SMOOTHING_S: f64 = 10.0;
-/// Shares of the instance's CPUs. Each level is left a little beyond where it is entered.
+/// Load thresholds, as fractions of the instance's CPUs. Each level is left slightly beyond where it is
+/// entered (hysteresis).
 const LOW_BELOW: f64 = 0.25;
 const LOW_UNTIL: f64 = 0.30;
 const HIGH_ABOVE: f64 = 0.70;
@@ -18,7 +19,7 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// A new instance is no reason to scale either way.
+    /// Starts at a load that is no reason to scale up or down.
     pub(super) fn new() -> Self {
         Self { average: 0.5, load: Load::Normal }
     }
@@ -27,7 +28,7 @@ impl Meter {
         self.load
     }
 
-    /// The instance used `cpu_time` of its `vcpus` in the time `elapsed`.
+    /// Records that the instance used `cpu_time` on its `vcpus` during `elapsed`.
     pub(super) fn record(&mut self, cpu_time: Duration, elapsed: Duration, vcpus: u64) {
         let share = (cpu_time.as_secs_f64() / (elapsed.as_secs_f64() * vcpus.max(1) as f64)).min(1.0);
         self.average += (share - self.average) * (1.0 - (-elapsed.as_secs_f64() / SMOOTHING_S).exp());

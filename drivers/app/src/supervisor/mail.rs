@@ -16,14 +16,15 @@ use crate::{Mail, Spool};
 
 pub(super) const PORT: u16 = 25;
 const SESSIONS_MAX: usize = 32;
-/// A mail is held in memory until it is queued.
+/// Maximum number of mails received concurrently. Each is held in memory until it is queued.
 const MAILS_MAX: usize = 2;
 const MAIL_BYTES_MAX: usize = 25 << 20;
 const COMMAND_BYTES_MAX: usize = 4096;
 const RECIPIENTS_MAX: usize = 1000;
-/// RFC 5321, section 4.5.3.2.7.
+/// Idle timeout of a session (RFC 5321, section 4.5.3.2.7).
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// `scpd` creates the queue shortly after an application's first instance on the node.
+/// How long to wait for the queue, which `scpd` creates shortly after an application's first instance on the
+/// node.
 const QUEUE_WITHIN_S: u32 = 15;
 const NO_RELAY: &str = "the city has no mail relay; an administrator sets one: \
     scpctl app settings --mail-relay smtp://mail.example.org --mail-sender noreply@example.org";
@@ -77,7 +78,7 @@ impl Session {
         self.stream.write_all(format!("{text}\r\n").as_bytes()).await
     }
 
-    /// Without its ending. A longer line ends the session.
+    /// Reads a line without its ending. A line longer than `bytes_max` ends the session.
     async fn line(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         timeout(IDLE_TIMEOUT, (&mut self.stream).take(bytes_max as u64).read_until(b'\n', &mut line))
@@ -90,7 +91,8 @@ impl Session {
         Ok(line)
     }
 
-    /// Accepts any login, because old code has one built in. Only the instance can connect.
+    /// Accepts any login, because old applications have credentials built in. That is safe, because only the
+    /// instance can connect.
     async fn authenticate(&mut self, argument: &str) -> io::Result<&'static str> {
         let (mechanism, initial) = argument.split_once(' ').unwrap_or((argument, ""));
         let prompts: &[&str] = match &*mechanism.to_ascii_uppercase() {

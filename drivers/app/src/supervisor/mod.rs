@@ -68,10 +68,10 @@ use crate::{
 
 pub(crate) const COMMAND: &str = "app-instance";
 const SHARE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// For static files, which may be on a share, and for name resolution.
+/// Threads for static files, which may be on a share, and for name resolution.
 const BLOCKING_THREADS_MAX: usize = 16;
 
-/// What all parts of a supervisor use.
+/// State shared by all parts of a supervisor.
 struct Instance {
     spec: Spec,
     paths: Paths,
@@ -85,12 +85,12 @@ struct Instance {
 struct Prepared {
     sandbox: Sandbox,
     launch: Launch,
-    /// Of an image whose entry point is the sandbox's first process.
+    /// Set for an image whose entry point is the sandbox's first process.
     entry_point: Option<image::EntryPoint>,
     tls: Option<Identity>,
     /// Mount points, relative to the root.
     shares: Vec<PathBuf>,
-    /// The router's way to a persistent web instance.
+    /// The listener through which the router reaches a persistent web instance.
     front: Option<front::Listening>,
     syncer: Option<Arc<Syncer>>,
 }
@@ -103,9 +103,11 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
         set_parent_process_death_signal(Some(Signal::KILL))?;
         scp_host::process::note(std::process::id(), &spec.paths().pid())?;
     }
-    // A group would inherit the processes of a killed child, and their sandbox could not end.
+    // A supervisor of services must not be a subreaper: it would inherit the processes of a killed child, and
+    // their sandbox could not end.
     if !spec.is_group() {
-        // runc exits after it has started a process, whose exit status is needed here.
+        // Become a subreaper, because runc exits after starting a process, and the supervisor needs that
+        // process's exit status.
         set_child_subreaper(Some(getpid()))?;
     }
     service::reveal_arguments(&mut spec.order);
@@ -117,7 +119,7 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build()?;
     let result = runtime.block_on(supervise(&instance));
-    // A thread may be waiting for a share.
+    // Do not wait for the runtime's threads, because one may be blocked on a share.
     runtime.shutdown_background();
     result
 }
@@ -151,7 +153,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
             }
             _ = terminate.recv() => {
                 web::stop(instance, prepared).await;
-                // The process's last output precedes the note.
+                // Kill the processes first, so that their last output is logged before "stopped".
                 prepared.sandbox.kill_processes().await;
                 instance.log.note("stopped");
                 None
@@ -166,7 +168,7 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
             ended = ended.map(|_| failed(error.to_string()));
         }
     }
-    // Its open directory would keep the share's file system mounted.
+    // The open directory in `prepared` would keep the share's file system mounted.
     drop(prepared);
     // An instance that becomes absent is cleaned up by the driver. One that has ended stays, without its memory and disk.
     let Some(ended) = ended else { return Ok(()) };
@@ -186,7 +188,7 @@ async fn next_second() {
 
 async fn beat(file: PathBuf) {
     for count in 0u64.. {
-        // If /run is full, the driver replaces this process.
+        // Ignore errors: if /run is full, the heartbeat stops and the driver replaces this supervisor.
         let _ = fs::write(&file, count.to_string());
         next_second().await;
     }
@@ -301,7 +303,7 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
     Ok(outcome(&exit, "the build"))
 }
 
-/// Returns when only a new instance can help, and why.
+/// Waits until the instance is so broken that it must be replaced, and returns the reason.
 async fn broken(instance: &Instance, prepared: &Prepared) -> String {
     let lost_share = async {
         loop {
@@ -330,7 +332,7 @@ async fn broken(instance: &Instance, prepared: &Prepared) -> String {
         why = failed_sync => why,
         why = lost_writes, if instance.spec.order.work == Work::Web => why,
         () = prepared.sandbox.ended() => "the sandbox's first process has ended".into(),
-        // A task gets errors from the share, and decides by itself.
+        // Only a web instance fails on a lost share. A task gets I/O errors, and handles them itself.
         why = lost_share, if instance.spec.order.work == Work::Web && !prepared.shares.is_empty() => why,
     }
 }
@@ -342,7 +344,7 @@ impl Instance {
         fs::rename(temporary, self.paths.state())
     }
 
-    /// From now on the instance is never absent, so it is never started again.
+    /// Records the start. From now on the instance is never absent, so it is never started again.
     fn record_start(&self) -> io::Result<()> {
         let why = "the command was interrupted, by a restart of its server for example, and is not run again";
         replace(&self.paths.outcome(), &serde_json::to_vec(&failed(why.into()))?)?;

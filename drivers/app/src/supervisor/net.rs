@@ -19,7 +19,7 @@ use tokio::{
     sync::Semaphore,
 };
 
-/// After an error of `accept`, such as a lack of descriptors.
+/// Pause after an error of `accept`, such as a lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const BACKLOG: u32 = 1024;
 
@@ -27,7 +27,7 @@ pub(super) struct Network {
     node: File,
     /// Where the router connects.
     instance: File,
-    /// The same namespace, except for a service.
+    /// The sandbox's namespace. It is the instance's, except for a service.
     sandbox: File,
     /// The sandbox's address, as the instance's namespace reaches it.
     address: Ipv4Addr,
@@ -63,12 +63,12 @@ impl Network {
         socket
     }
 
-    /// To a port of the sandbox.
+    /// Connects to a port of the sandbox.
     pub(super) async fn connect(&self, port: u16) -> io::Result<TcpStream> {
         self.connect_to((self.address, port).into()).await
     }
 
-    /// To the instance's `PORT`, which the process or the front server has.
+    /// Connects to the instance's `PORT`, on which the process or the front server listens.
     pub(super) async fn connect_to_front(&self) -> io::Result<TcpStream> {
         self.connect_to((Ipv4Addr::LOCALHOST, PORT).into()).await
     }
@@ -90,7 +90,7 @@ impl Network {
     fn listen_in(&self, within: &File, address: SocketAddr) -> io::Result<TcpListener> {
         let socket = self.socket(within, address)?;
         socket.set_reuseaddr(true)?;
-        // Accepted connections inherit it.
+        // Accepted connections inherit this option.
         socket.set_nodelay(true)?;
         if address.is_ipv6() && address.ip().is_unspecified() {
             rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
@@ -99,7 +99,7 @@ impl Network {
         socket.listen(BACKLOG)
     }
 
-    /// At 127.0.0.1, and at ::1 if the kernel has IPv6.
+    /// Listens at 127.0.0.1, and at ::1 if the kernel has IPv6.
     pub(super) fn listen_at_localhost(&self, port: u16) -> io::Result<Vec<TcpListener>> {
         let v6 = self.listen((std::net::Ipv6Addr::LOCALHOST, port).into()).ok();
         Ok([self.listen((Ipv4Addr::LOCALHOST, port).into())?].into_iter().chain(v6).collect())
@@ -142,7 +142,7 @@ pub(super) fn serve<L: Listener, F: Future<Output = io::Result<()>> + Send + 'st
             };
             let connection = handle(stream);
             tokio::spawn(async move {
-                // An error ends the connection, which is all that the peer can be told.
+                // Ignore the error: it closes the connection, and the peer cannot be told more.
                 let _ = connection.await;
                 drop(permit);
             });

@@ -7,12 +7,14 @@ use scp_sandbox::Group;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(500);
-/// A tick in which the processes were held up counts for this fraction, so every timer still ends.
+/// A tick in which the processes waited for the server counts as one over this divisor, so that every timer
+/// still expires.
 const HELD_UP_DIVISOR: u32 = 8;
-/// Work that uses less than this fraction of a core is idle.
+/// Processes count as idle if they use less than one core divided by this.
 const IDLE_DIVISOR: u32 = 1000;
 
-/// Returns when the processes have had `limit` to work. Time in which the server held them up counts less.
+/// Waits until the processes have had `limit` to work. Time that they spent waiting for the server counts
+/// only partly.
 pub(super) async fn used_up(group: &Group, mut limit: Duration) {
     while !limit.is_zero() {
         let (start, before) = (Instant::now(), cpu_time(group));

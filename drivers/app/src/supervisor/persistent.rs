@@ -35,9 +35,9 @@ use crate::{
     tree::{Tree, relative},
 };
 
-/// Part of the time that a failover takes.
+/// Interval at which the share's server is polled, which adds to the duration of a failover.
 const SERVER_POLL: Duration = Duration::from_millis(20);
-/// Without requests, what the application writes by itself is synced after so many seconds.
+/// Without requests, the application's own writes are synced after this many seconds.
 const IDLE_SYNC_S: u64 = 5;
 const NOTES_MAX: usize = 200;
 
@@ -54,7 +54,7 @@ pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>
             let (first_id, pid) = (instance.spec.first_id, server.as_raw_nonzero().get());
             let job = AttachShare { share: share.clone(), server: pid, at: at.clone(), first_id };
             let attached = Job::AttachShare(job).run(&instance.spec.config).await;
-            // A server that has ended meanwhile may have missed the registration.
+            // Check the server again: if it has exited meanwhile, it may have missed the registration.
             if process::find(&share.server) == Some(server) {
                 attached.context("cannot mount the share of its files")?;
                 return Ok(Some(Arc::new(Syncer::new(File::open(at)?))));
@@ -64,14 +64,14 @@ pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>
     }
 }
 
-/// Has this process ended together with the share's server.
+/// Registers this process to be stopped together with the share's server.
 fn register(instance: &Instance, share: &LocalShare) -> io::Result<()> {
     let service = instance.spec.member().map(|name| format!("-{name}")).unwrap_or_default();
     let file = share.users.join(format!("{}{service}.pid", instance.spec.order.key.epoch.0));
     scp_host::file::replace(&file, &fs::read(instance.paths.pid())?)
 }
 
-/// Stages or merges the release, as the order says. An image has no files to merge.
+/// Stages or merges the release, as requested. An image has no files to merge.
 pub(super) async fn merge(instance: &Instance, files: &Filesystem) -> io::Result<()> {
     let order = &instance.spec.order;
     let Some(conflicts) = order.merge.filter(|_| files.image.is_none()) else { return Ok(()) };
@@ -164,7 +164,7 @@ pub(super) struct Syncer {
     /// The number of the last sync that has finished. It is locked during a sync.
     finished: Mutex<u64>,
     is_wanted: AtomicBool,
-    /// The kernel reports lost writes only once.
+    /// Remembers a failed sync, because the kernel reports lost writes only once.
     has_failed: Arc<AtomicBool>,
 }
 
@@ -190,12 +190,12 @@ impl Syncer {
         }
     }
 
-    /// Has a sync run within a second.
+    /// Schedules a sync within a second.
     pub(super) fn sync_soon(&self) {
         self.is_wanted.store(true, SeqCst);
     }
 
-    /// Returns only when a sync fails.
+    /// Runs the periodic syncs. Returns only when a sync fails.
     pub(super) async fn run(&self) -> io::Result<Infallible> {
         let mut idle_s = 0;
         loop {

@@ -14,7 +14,7 @@ use crate::runtime::Launch;
 const CONNECTIONS_MAX: usize = 128;
 const VARIABLES: [&str; 4] = ["http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"];
 
-/// An application that sets one of the variables itself keeps its own choice.
+/// Sets the proxy variables, unless the application sets one of them itself.
 pub(super) fn offer(instance: &Instance, launch: &mut Launch) -> io::Result<()> {
     let order = &instance.spec.order;
     let is_wanted = matches!(order.work, Work::Build(_))

@@ -23,9 +23,9 @@ use super::{
 };
 use crate::{bridge, filesystem::Filesystem, tree::remove_any};
 
-/// What the application's own host names resolve to in its sandbox.
+/// The address to which the application's own host names resolve in its sandbox.
 pub(crate) const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-/// For each listener.
+/// Maximum number of connections per listener.
 const CONNECTIONS_MAX: usize = 512;
 
 struct Target {
@@ -80,12 +80,13 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
             fs::set_permissions(path, fs::Permissions::from_mode(0o777))?;
         }
     }
-    // An image binds its ports on all addresses, so they have to stay free.
+    // An image binds its ports on all addresses, so the relays must leave those ports free.
     let exposed =
         files.image.as_ref().filter(|_| shared.is_none()).map(|image| image.tcp_ports()).unwrap_or_default();
     for (scheme, port) in [("http", 80), ("https", 443)] {
         if !order.hosts.is_empty() && !order.is_isolated && !exposed.contains(&port) {
-            // With the id, the router refuses other tenants' hosts, whose applications would trust this address.
+            // Send the application's id, so that the router refuses other tenants' hosts, whose applications
+            // would trust the loopback address.
             let greeting = format!("{scheme} 127.0.0.1 {}\n", order.key.app);
             let router = target("router", &config.router_socket, greeting);
             router.serve(instance.network.listen((shared.unwrap_or(OWN_ADDRESS), port).into())?);

@@ -31,7 +31,7 @@ use super::Instance;
 use crate::{filesystem::PLATFORM_DIR, network, tool::Context, tree::Tree};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Killed processes end immediately, unless they wait for a share.
+/// Timeout for killed processes to exit. They do so immediately, unless they are waiting for a share.
 const KILLED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct Sandbox {
@@ -40,7 +40,7 @@ pub(super) struct Sandbox {
     first_fd: pipe::Receiver,
     /// Whether the first process is the application's.
     has_entry_point: bool,
-    /// The entry point has been started before, and is wanted again.
+    /// Notified when the entry point, which can run only once, is to be started again.
     is_spent: Notify,
     group: Group,
     root: Arc<Tree>,
@@ -56,18 +56,20 @@ pub(super) struct Running<'a> {
 }
 
 pub(super) struct Exit {
-    /// As a shell reports it: 128 and more for a signal.
+    /// Exit code as a shell reports it: 128 and above for a signal.
     pub(super) code: i32,
-    /// A predicate, such as `exited with status 3`.
+    /// Description as the predicate of a sentence, such as `exited with status 3`.
     pub(super) description: String,
 }
 
-/// Becomes readable when the process has ended. It is no pipe, but that type waits for a descriptor without `unsafe`.
+/// Returns a descriptor that becomes readable when the process exits. It is not a pipe, but that type can
+/// wait for a descriptor without `unsafe`.
 fn watch(pid: Pid) -> io::Result<pipe::Receiver> {
     pipe::Receiver::from_owned_fd_unchecked(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
-/// In a task of its own: the sandbox cannot end before each process that was started in it has been waited for.
+/// Reaps in a separate task: the sandbox cannot end before every process that was started in it has been
+/// reaped.
 pub(super) fn reap(pid: Pid) -> io::Result<JoinHandle<Option<WaitStatus>>> {
     let ended = watch(pid)?;
     Ok(tokio::spawn(async move {
@@ -143,7 +145,7 @@ impl Sandbox {
         self.first
     }
 
-    /// Returns when no process can be started in it any more.
+    /// Waits until the sandbox has ended, after which no process can be started in it.
     pub(super) async fn ended(&self) {
         match self.has_entry_point {
             true => self.is_spent.notified().await,
@@ -166,7 +168,7 @@ impl Sandbox {
         self.start_in(&self.instance.paths.sandbox, process, ProcessOutput::Pipe(output)).await
     }
 
-    /// A second call makes [`Self::ended`] return, and does not return itself.
+    /// Starts the entry point. A second call makes [`Self::ended`] return, and never returns itself.
     async fn start_entry_point(&self) -> io::Result<Running<'_>> {
         if self.main.replace(Some(self.first)).is_some() {
             self.is_spent.notify_one();
@@ -177,7 +179,7 @@ impl Sandbox {
         Ok(Running { sandbox: self, oom_kills: 0, status })
     }
 
-    /// `name` is this sandbox's, or that of a service which a terminal enters.
+    /// Starts a process in the sandbox `name`: this sandbox, or that of a service which a terminal enters.
     pub(super) async fn start_in(
         &self,
         name: &str,
@@ -194,14 +196,14 @@ impl Sandbox {
         self.group.oom_kills().unwrap_or_default()
     }
 
-    /// All but the first.
+    /// All processes except the first.
     fn processes(&self) -> Vec<Pid> {
         self.group.processes().into_iter().filter(|pid| *pid != self.first).collect()
     }
 
     pub(super) fn signal_main(&self, signal: Signal) {
         if let Some(main) = self.main.get().filter(|main| self.processes().contains(main)) {
-            // It may have ended since.
+            // Ignore the error: the process may already have exited.
             let _ = kill_process(main, signal);
         }
     }
@@ -219,7 +221,7 @@ impl Sandbox {
     }
 
     pub(super) fn signal_first(&self, signal: Signal) {
-        // It may have ended.
+        // Ignore the error: the process may already have exited.
         let _ = pidfd_send_signal(&self.first_fd, signal);
     }
 
@@ -238,7 +240,7 @@ impl Sandbox {
                 let _ = capture.await;
             }
         };
-        // Whatever remains ends with the sandbox.
+        // Ignore a timeout: remaining processes die with the sandbox.
         let _ = timeout(KILLED_WITHIN, killed).await;
     }
 }
@@ -249,7 +251,7 @@ impl Running<'_> {
         self.sandbox.oom_kills() > self.oom_kills
     }
 
-    /// Can be cancelled, and returns once.
+    /// Waits for the process to exit. Can be cancelled, and returns only once.
     pub(super) async fn exit(&mut self) -> Exit {
         let status = (&mut self.status).await.ok().flatten();
         let signal = status.and_then(WaitStatus::terminating_signal);

@@ -19,7 +19,8 @@ use super::{
 
 const MEMORY_INTERVAL_S: u32 = 5;
 
-/// Replaces the arguments that name variables, and removes those variables.
+/// Replaces placeholder arguments with the values of the variables that they name, and removes those
+/// variables.
 pub(super) fn reveal_arguments(order: &mut EnsureInstance) {
     for (name, it) in &mut order.program.services {
         for argument in it.entrypoint.iter_mut().chain(&mut it.command).flatten().chain(&mut it.check.test) {
@@ -58,7 +59,7 @@ async fn run(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun
 async fn measure(instance: &Instance, prepared: &Prepared) -> Infallible {
     loop {
         if let Some(bytes) = prepared.sandbox.group().memory_bytes() {
-            // The figure is only shown.
+            // Errors are ignored, because the value is only displayed.
             let _ = scp_host::file::replace(&instance.paths.memory(), (bytes >> 20).to_string().as_bytes());
         }
         for _ in 0..MEMORY_INTERVAL_S {
@@ -71,7 +72,7 @@ fn report(instance: &Instance, failure: Option<&str>) {
     instance.is_starting.store(false, Relaxed);
     instance.log.note(&failure.map_or("healthy".into(), |why| format!("unhealthy: {why}")));
     let run = failure.map(|why| InstanceRun::Unhealthy(instance.log.mask(why)));
-    // If /run is full, the last state stands.
+    // If /run is full, the previously reported state remains.
     let _ = instance.report(&run.unwrap_or(InstanceRun::Healthy(Load::Normal)));
 }
 
@@ -88,7 +89,7 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
         own.map_or((silence / CHECKS_IN_SILENCE, silence / 3), |it| (it.interval, it.fails_after));
     let mut is_first = true;
     loop {
-        // As for any application, error pages count only at the start.
+        // As for any application, an error page fails the check only during startup.
         let is_enough: fn(&Verdict) -> bool = if is_first { is_good } else { is_answer };
         let limit = if is_first { web::start_timeout(instance, prepared) } else { tolerance };
         let mut why = "it does not respond".to_owned();

@@ -38,14 +38,15 @@ pub(super) struct StaticFiles {
     pub(super) serving: Option<Serving>,
 }
 
-/// The sandbox's user. The root of an image leaves serving to other users, so the owner of a static directory stands for it.
+/// The user as which static files are read: the sandbox's user. An image that runs as root serves files as
+/// other users, so the static directory's owner is used instead.
 #[derive(Clone)]
 pub(super) struct Reader {
     pub(super) first_id: u32,
     pub(super) user: User,
 }
 
-/// Closing a file on a share can block too.
+/// An open static file. Even closing it can block, because it may be on a share.
 struct OpenFile(Option<File>);
 
 impl OpenFile {
@@ -64,7 +65,7 @@ impl Drop for OpenFile {
 }
 
 impl StaticFiles {
-    /// None: there is no such file, and the process gets the request.
+    /// Returns `None` if there is no such file; the process then gets the request.
     pub(super) async fn serve(
         &self,
         method: &Method,
@@ -115,7 +116,7 @@ impl StaticFiles {
     }
 }
 
-/// A relative path in its normal form; none if it has `..`.
+/// Decodes a relative path to its normal form, or returns `None` if it contains `..`.
 fn file_name(encoded: &str) -> Option<PathBuf> {
     let mut pieces = encoded.split('%');
     let mut bytes = pieces.next()?.as_bytes().to_vec();
@@ -129,7 +130,7 @@ fn file_name(encoded: &str) -> Option<PathBuf> {
     relative(OsString::from_vec(bytes)).ok()
 }
 
-/// Only the calling thread changes its ids.
+/// Opens a file as `reader`. Only the calling thread changes its user ids.
 fn open_as(reader: &Reader, root: &Tree, dir: &str, path: &Path) -> io::Result<(OpenFile, Metadata)> {
     let (first_id, mut user) = (reader.first_id, reader.user.clone());
     if user.uid == 0 {
@@ -151,7 +152,7 @@ fn open_as(reader: &Reader, root: &Tree, dir: &str, path: &Path) -> io::Result<(
     opened
 }
 
-/// One range within the file. For anything else all of the file is sent.
+/// Parses a single range within the file. For anything else, the entire file is sent.
 fn parse_range(header: &str, length: u64) -> Option<Range<u64>> {
     let range = match header.strip_prefix("bytes=")?.split_once('-')? {
         ("", last) => length.saturating_sub(last.parse().ok()?)..length,

@@ -24,7 +24,7 @@ use crate::{bridge, layout::TERMINAL_SOCKET, tree::through};
 
 const END_OF_INPUT: u8 = 0x04;
 const HANGUP_POLL: Duration = Duration::from_millis(200);
-/// For a slow client to read the command's last output.
+/// Time allowed for a slow client to read the command's last output.
 const FLUSH_WITHIN: Duration = Duration::from_secs(10);
 
 pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<Exit> {
@@ -37,7 +37,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     instance.record_start()?;
 
     let console = UnixListener::bind(through(&dir).join("console.sock"))?;
-    // Short enough for a socket's address, wherever the directory is.
+    // Go through /proc, so that the path fits in a socket address wherever the directory is.
     let path =
         format!("/proc/{}/fd/{}/console.sock", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&dir));
     let process = &prepared.launch.process;
@@ -63,7 +63,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
 
     let (mut reader, mut writer) = client.into_split();
     let probe = rustix::io::fcntl_dupfd_cloexec(reader.as_ref(), 0)?;
-    // It ends with an error when no process has the terminal open.
+    // The copy ends with an error when no process has the terminal open.
     let mut output = std::pin::pin!(async { drop(copy(&mut screen, &mut writer).await) });
     let input = async {
         // Input for a terminal that has been closed is dropped.

@@ -38,7 +38,7 @@ impl Identity {
         Ok(Self { pem, acceptor: Arc::new(server).into(), connector: Arc::new(client).into() })
     }
 
-    /// To a process that has this identity.
+    /// Connects to a process that has this identity.
     pub(super) async fn connect(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         self.connector.connect(ServerName::from(Ipv4Addr::LOCALHOST), stream).await
     }

@@ -17,16 +17,16 @@ use super::Instance;
 use crate::tree::Tree;
 
 const INTERVAL: Duration = Duration::from_secs(20);
-/// Bounds the work of one scan. Caches, which hold most new files, are skipped.
+/// Maximum number of entries in one scan. Caches, which hold most new files, are skipped.
 const ENTRIES_MAX: usize = 5_000;
 const DOCUMENTS: [&str; 16] = [
     "jpg", "jpeg", "png", "gif", "webp", "pdf", "doc", "docx", "odt", "xls", "xlsx", "ods", "zip", "sqlite",
     "sqlite3", "db",
 ];
-/// What an application can produce again.
+/// Directories whose contents an application can regenerate.
 const DISPOSABLE: [&str; 7] = ["cache", "tmp", "temp", "static", "staticfiles", "assets", "node_modules"];
 
-/// One document for each top directory that has any, relative to the package.
+/// Returns one example document from each top-level directory that has any, relative to the package.
 pub(super) fn documents(upper: &Tree, is_shared: impl Fn(&Path) -> bool) -> BTreeMap<String, PathBuf> {
     let (mut found, mut queue, mut seen) = (BTreeMap::new(), VecDeque::from([PathBuf::new()]), 0);
     while seen < ENTRIES_MAX

@@ -32,17 +32,18 @@ use super::{
 };
 use crate::layout::read_json;
 
-/// Between checks while nothing listens, and while the answers are bad.
+/// Intervals between checks: while nothing listens, and while the responses are bad.
 pub(super) const SILENT_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) const BAD_INTERVAL: Duration = Duration::from_secs(1);
-/// So many answers in a row with status 500 end a start early, unless the application asks for more time than usual.
+/// This many consecutive responses with status 500 end a start early, unless the application requests more
+/// time than usual.
 const BROKEN_CHECKS_MAX: u32 = 10;
-/// Checks of a healthy process come so many times within [`crate::Limits::silence`].
+/// Number of checks of a healthy process within [`crate::Limits::silence`].
 pub(super) const CHECKS_IN_SILENCE: u32 = 9;
 pub(super) const BACKOFF: Backoff = Backoff::from_millis(250, 15_000);
-/// A process that ran for so long is restarted after the shortest pause.
+/// A process that ran for this long is restarted after the shortest delay.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// For a process to exit after its last request.
+/// Time allowed for a process to exit after its last request.
 const EXIT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns only if the process does not become healthy.
@@ -82,7 +83,8 @@ async fn before<T>(deadline: impl Future<Output = ()>, work: impl Future<Output 
     }
 }
 
-/// The restart of an image's entry point takes a new supervisor, which continues with the last one's backoff.
+/// Returns the initial restart delay. Restarting an image's entry point takes a new supervisor, which
+/// continues its predecessor's backoff.
 fn first_backoff(instance: &Instance) -> Duration {
     read_json(&instance.paths.backoff()).ok().flatten().unwrap_or(BACKOFF.first)
 }
@@ -94,7 +96,7 @@ pub(super) fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duratio
 }
 
 async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), String> {
-    // The check of a worker only waits, and cannot be late.
+    // A worker's health check only waits for a fixed time, so it must not hit the deadline.
     let is_worker = instance.spec.order.program.health.kind == HealthKind::Process;
     let (limit, start) = (start_timeout(instance, prepared), Instant::now());
     let allowed = if is_worker { limit.max(STABLE_AFTER) } else { limit };
@@ -117,7 +119,8 @@ async fn become_healthy(instance: &Instance, prepared: &Prepared) -> Result<(), 
                 (why, BAD_INTERVAL)
             }
             Ok(Verdict::Silent(why)) => (why, SILENT_INTERVAL.max(start.elapsed() / 20).min(BAD_INTERVAL)),
-            // A check that the deadline has cut short says less than the one before it.
+            // If the deadline cut this check short, report the previous check's error, which is more
+            // informative.
             Err(()) if !last.is_empty() && asked_at.elapsed() < limit / 2 => break last,
             Err(()) => break "the process accepts connections, but does not respond".into(),
         };
@@ -138,7 +141,8 @@ struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    /// If /run is full the last state stands, which is better than ending the application.
+    /// Reports the state. If /run is full the last state remains, which is better than stopping the
+    /// application.
     fn report(&self, run: &InstanceRun) {
         self.instance.is_starting.store(false, Relaxed);
         let _ = self.instance.report(run);
@@ -156,7 +160,8 @@ impl<'a> Watch<'a> {
         self.report(&InstanceRun::Unhealthy(self.instance.log.mask(why)));
     }
 
-    /// A process that answers with an error page while it waits for its database needs no restart.
+    /// Waits for the process to become healthy. If it waits for its database, an error page is no reason to
+    /// restart it.
     async fn start(&self) -> Result<(), String> {
         let Err(why) = become_healthy(self.instance, self.prepared).await else { return Ok(()) };
         if !self.instance.spec.order.waits_for_services {
@@ -186,7 +191,7 @@ impl<'a> Watch<'a> {
         sleep(*backoff).await;
         *backoff = BACKOFF.after(Some(*backoff));
         if let (Some(_), Ok(text)) = (&self.prepared.entry_point, serde_json::to_vec(backoff)) {
-            // If the disk is full, the next pause is only shorter.
+            // Ignore errors: if the disk is full, the next restart delay is merely shorter.
             let _ = fs::write(self.instance.paths.backoff(), text);
         }
     }
@@ -299,7 +304,8 @@ impl<'a> Watch<'a> {
 /// Lets requests in progress finish, and asks the processes to exit. The listeners work meanwhile.
 pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     let (sandbox, drain) = (&prepared.sandbox, instance.spec.config.limits.drain);
-    // New requests wait at the router for a persistent instance's successor, and not for long.
+    // Allow a persistent instance only half the time, because the router holds new requests for its
+    // successor, and not for long.
     let deadline = Instant::now() + if prepared.front.is_some() { drain / 2 } else { drain };
     if let Some(front) = &prepared.front {
         let _ = timeout_at(deadline, front.close()).await;

@@ -157,7 +157,7 @@ fn percent_encode(path: &str) -> String {
 pub(super) struct MemoryFile(File);
 
 impl MemoryFile {
-    /// Adds a final line break.
+    /// Creates the file from the text plus a final line break.
     pub(super) fn new(text: &str) -> io::Result<Self> {
         let mut file = File::from(memfd_create("scp-backup", MemfdFlags::CLOEXEC)?);
         writeln!(file, "{text}")?;
@@ -166,7 +166,7 @@ impl MemoryFile {
         Ok(Self(file))
     }
 
-    /// Not an inherited descriptor, because ssh closes those.
+    /// A path to the file. An inherited descriptor would not work, because ssh closes those.
     pub(super) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }

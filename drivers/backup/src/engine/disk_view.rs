@@ -16,19 +16,20 @@ use tokio::sync::mpsc;
 use super::view::{TTL, attributes, mount_detached};
 
 const BLOCK_BYTES: u64 = 4096;
-/// Bounds the memory of `scpd`. A block that a journal contains many times counts once.
+/// Maximum size of the in-memory overlay of written blocks, which bounds the memory of `scpd`. A block that a
+/// journal contains many times counts once.
 const OVERLAY_BYTES_MAX: u64 = 256 << 20;
-/// Far more than the partitions of a VM.
+/// Maximum number of files, which is far more than a VM has partitions.
 const FILES_MAX: usize = 4096;
 const FIRST_FILE: u64 = FUSE_ROOT_ID + 1;
 
 #[async_trait::async_trait]
 pub trait DiskSource: Sync {
-    /// The result is short only at the end of the disk.
+    /// Reads from a disk. The result is short only at the end of the disk.
     async fn read(&self, disk: usize, offset: u64, length: u64) -> io::Result<Bytes>;
 }
 
-/// Dropping it fails all reads and writes.
+/// A FUSE view of disks. Dropping it fails all reads and writes.
 pub struct DiskView {
     requests: mpsc::Receiver<Transfer>,
     /// The written blocks, by disk and offset.
@@ -42,14 +43,15 @@ struct Extent {
     length: u64,
 }
 
-/// A reply that is dropped reports EIO.
+/// A pending read or write. Dropping its reply reports EIO.
 enum Transfer {
     Read(Extent, ReplyData),
     Write(Extent, Vec<u8>, ReplyWrite),
 }
 
 impl Extent {
-    /// For each block that it touches: the block's offset, and the common bytes as ranges of the block and of the extent.
+    /// Splits the extent by block. Returns each block's offset, and the overlap as a range in the block and
+    /// as a range in the extent.
     fn blocks(self) -> Vec<(u64, Range<usize>, Range<usize>)> {
         let end = self.offset + self.length;
         let blocks =
@@ -63,16 +65,18 @@ impl Extent {
 }
 
 impl DiskView {
-    /// Takes the disks' sizes. Also returns the mount, which any user who gets the descriptor can access.
+    /// Mounts a view of disks with these sizes. Also returns the mount, which any user who gets the
+    /// descriptor can access.
     pub fn mount(sizes: Vec<u64>) -> io::Result<(Self, OwnedFd)> {
-        // The programs run one at a time.
+        // A queue of one request is enough, because the programs that read the view run one at a time.
         let (sender, requests) = mpsc::channel(1);
         let server = Server { sizes, files: Vec::new(), requests: sender };
         let mount = mount_detached(server, &["allow_other"], MountAttrFlags::MOUNT_ATTR_NOEXEC)?;
         Ok((Self { requests, overlay: HashMap::new() }, mount))
     }
 
-    /// Answers requests, and returns only when one fails. The programs may ignore that, so discard their further output.
+    /// Serves requests, and returns only when a request fails. The reading programs may ignore the failure,
+    /// so the caller must discard their further output.
     pub async fn serve(mut self, source: &dyn DiskSource) -> io::Error {
         while let Some(transfer) = self.requests.recv().await {
             if let Err(error) = self.answer(transfer, source).await {
@@ -118,7 +122,7 @@ impl DiskView {
 
 struct Server {
     sizes: Vec<u64>,
-    /// By inode number, from [`FIRST_FILE`] on.
+    /// Files by inode number, starting at [`FIRST_FILE`].
     files: Vec<Extent>,
     requests: mpsc::Sender<Transfer>,
 }
@@ -174,7 +178,7 @@ impl Filesystem for Server {
         reply.ok();
     }
 
-    /// Each run of a program reads the same metadata again.
+    /// Keeps the kernel's cache across opens, because each run of a program reads the same metadata again.
     fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
         reply.opened(0, FOPEN_KEEP_CACHE);
     }

@@ -9,7 +9,7 @@ pub(super) const DATA_LOST: &str = "its data on the target is damaged or lost";
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// The messages do not name the target or the server; the caller adds both.
+/// An error of the backup engine. The messages do not name the target or the server; the caller adds both.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("{0} is not installed on the server. Install it: apt-get install {0}")]
@@ -88,7 +88,8 @@ impl From<VaultError> for Error {
 /// Phrases in lower case, and the error for a line that contains any of them.
 type Cause = (&'static [&'static str], fn(String) -> Error);
 
-/// A cause precedes its consequences: a refused login also ends the SFTP session.
+/// Known causes. A cause is listed before its consequences: for example, a refused login also ends the SFTP
+/// session.
 const CAUSES: &[Cause] = &[
     (&["failed to execute restic"], |_| Error::NotInstalled("restic")),
     (&["failed to execute ssh"], |_| Error::NotInstalled("openssh-client")),
@@ -156,7 +157,7 @@ const CAUSES: &[Cause] = &[
 ];
 
 impl Error {
-    /// What is wrong, if the target answered and its data is at fault.
+    /// Describes the damage, if the target responded and its data is at fault.
     pub fn damage(&self) -> Option<String> {
         match self {
             Self::Damaged(why) => Some(why.clone()),
@@ -170,7 +171,7 @@ impl Error {
     /// The error of a failed program, from its standard error.
     pub(super) fn from_messages(messages: &str) -> Self {
         Self::recognize(messages).unwrap_or_else(|| {
-            // restic follows its error with advice or a stack trace.
+            // Search for the `Fatal:` line, because restic prints advice or a stack trace after its error.
             let fatal = messages.lines().rfind(|line| line.contains("Fatal: "));
             let line = fatal.or_else(|| messages.lines().find(|line| !line.trim().is_empty()));
             Self::Failed(detail(line.unwrap_or(
@@ -193,7 +194,7 @@ impl Error {
         CAUSES.iter().find_map(|&(phrases, error)| find(phrases).map(error))
     }
 
-    /// For the failure to run a tool of this Debian package.
+    /// The error for a failure to run a tool of this Debian package.
     pub(super) fn of_tool(package: &'static str, error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::NotFound => Self::NotInstalled(package),

@@ -22,7 +22,7 @@ const NETWORK_FILE_SYSTEMS: [&str; 10] = [
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Medium {
-    /// Lost with the server. Unknown kinds of storage count as this.
+    /// The server's own disk, which is lost with the server. Unknown kinds of storage count as this.
     OwnDisk,
     /// A network file system, or the LUN of a SAN.
     Network,
@@ -32,7 +32,7 @@ pub enum Medium {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FolderInfo {
     pub medium: Medium,
-    /// For example `/dev/sda1` or `nas:/backups`.
+    /// The folder's device, for example `/dev/sda1` or `nas:/backups`.
     pub device: String,
     pub mount_point: String,
     pub free_bytes: Option<u64>,
@@ -74,7 +74,7 @@ pub async fn inspect_folder(folder: &str) -> Result<FolderInfo> {
 }
 
 pub(super) async fn ensure_mounted(folder: &str) -> Result<()> {
-    // findmnt fails on an empty table.
+    // Ignore the error, because findmnt fails on an empty fstab.
     let configured = mounts("/", &["--fstab"]).await.unwrap_or_default();
     let mounted = mounts("/", &[]).await?;
     let is_mounted =

@@ -14,9 +14,9 @@ use super::{
 };
 use crate::rest::{FileKind, RepositoryFile, Storage};
 
-/// Checks on so many consecutive days read all data.
+/// Number of consecutive daily checks that together read all data.
 pub const CHECK_PARTS: u64 = 30;
-/// Each id is an argument of restic.
+/// Maximum number of ids per restic call, because each id is a command-line argument.
 const IDS_MAX: usize = 1000;
 
 /// The findings of a check.
@@ -31,7 +31,7 @@ pub struct Damage {
 }
 
 impl Repository {
-    /// Snapshots that do not exist are no error. Their data stays until a prune.
+    /// Forgets snapshots, ignoring those that do not exist. Their data stays until a prune.
     pub async fn forget(&self, snapshots: &[Digest]) -> Result<()> {
         for batch in snapshots.chunks(IDS_MAX) {
             let ids: Vec<String> = batch.iter().map(Digest::to_string).collect();
@@ -51,7 +51,7 @@ impl Repository {
     /// Frees the data that no snapshot needs. Fails while any snapshot refers to lost data.
     pub async fn prune(&self) -> Result<()> {
         match self.run(Effort::Bulk, &["prune", "--quiet", "--cleanup-cache"]).await {
-            // Deleting whole packs needs almost no space.
+            // The target is full, so prune without repacking: deleting whole packs needs almost no space.
             Err(Error::Full(_)) => {
                 self.run(Effort::Bulk, &["prune", "--quiet", "--max-repack-size=0"]).await.map(drop)
             }
@@ -131,7 +131,8 @@ impl Repository {
         self.run(Effort::Metadata, &["rebuild-index", "--quiet", "--read-all-packs"]).await.map(drop)
     }
 
-    /// Those of the snapshots that need data which the index lacks, or whose directories are damaged. Only directories are read.
+    /// Returns those of `snapshots` that need data missing from the index, or whose directories are damaged.
+    /// Reads only directories.
     pub async fn broken_snapshots(&self, snapshots: &[Digest]) -> Result<Vec<Digest>> {
         let (mut groups, mut broken) = (snapshots.chunks(IDS_MAX).collect::<Vec<_>>(), Vec::new());
         // restic stops at the first missing blob and names no snapshot, so a group that fails is bisected.

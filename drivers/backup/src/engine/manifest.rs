@@ -6,9 +6,9 @@ use scp_model::ResourceId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub const SEGMENT_BYTES: u64 = 4 << 20;
-/// A directory holds the segments of one GiB.
+/// Number of segments in one GiB, which is what one directory holds.
 pub(super) const SEGMENTS_PER_GIB: u64 = (1 << 30) / SEGMENT_BYTES;
-/// An index has eight digits in a file name.
+/// Maximum number of segments. An index has eight digits in a file name.
 const SEGMENTS_MAX: u64 = 100_000_000;
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const VERSION: u32 = 1;
@@ -23,11 +23,12 @@ pub struct Manifest {
     pub volumes: BTreeMap<ResourceId, Arc<VolumeMap>>,
 }
 
-/// Where a volume has data.
+/// The ranges in which a volume has data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMap {
     pub size_bytes: u64,
-    /// In ascending order. All other segments are zeros. A segment whose digest is unchanged is not read again.
+    /// The segments with data, in ascending order. All others are zeros. A segment whose digest is unchanged
+    /// is not read again.
     pub segments: Vec<Part>,
     /// The caller's digests of larger parts, by which it finds the changed segments for the next backup.
     pub regions: Vec<Part>,
@@ -94,7 +95,7 @@ impl VolumeMap {
         self.segments.binary_search_by_key(&index, |it| it.index).ok().map(|at| self.segments[at])
     }
 
-    /// The last segment of a volume may be short.
+    /// Size of a segment. The last one of a volume may be short.
     pub(super) fn segment_bytes(&self, index: u64) -> u64 {
         self.size_bytes.saturating_sub(index * SEGMENT_BYTES).min(SEGMENT_BYTES)
     }

@@ -21,13 +21,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{Access, Error, Result, error::lost_pack};
 use crate::restic::{self, Progress};
 
-/// For commands that transfer a few bytes. restic 0.18 would retry for 15 minutes.
+/// Timeout for commands that transfer a few bytes. restic 0.18 would retry for 15 minutes.
 pub(super) const QUICK_TIMEOUT: Duration = Duration::from_secs(90);
 /// Only the end of standard error is retained: a check prints a line for each lost blob.
 const MESSAGES_BYTES_MAX: usize = 256 << 10;
 const MESSAGES_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Dropping it kills restic.
+/// A running restic process, which is killed on drop.
 pub(super) struct Process {
     pub(super) child: Child,
     messages: Arc<Mutex<Vec<u8>>>,
@@ -83,7 +83,7 @@ impl Process {
         String::from_utf8_lossy(&lock(&self.messages)).into_owned()
     }
 
-    /// Completes when restic misses a pack, which restic 0.14 would retry for minutes.
+    /// Completes when restic reports a missing pack, which restic 0.14 would retry for minutes.
     pub(super) fn misses_pack(&self) -> impl Future<Output = String> + Send + use<> {
         let messages = self.messages.clone();
         async move {

@@ -35,13 +35,14 @@ use super::{
 };
 use crate::restic::{Priority, Progress};
 
-/// The server's unmounts propagate into the namespace, so that it keeps no disk busy.
+/// Command that creates a mount namespace. The server's unmounts propagate into it, so that it keeps no disk
+/// busy.
 const UNSHARE: &[&str] =
     &["unshare", "--mount", "--propagation=slave", "sh", "-c", "mkdir mount && exec \"$@\"", "sh"];
-/// The reads of [`SEGMENT_BYTES`] that a stream has in flight.
+/// Maximum number of reads of [`SEGMENT_BYTES`] that a stream has in flight.
 const READS_MAX: usize = 4;
 
-/// restic runs until the reader, its backups and their streams are dropped.
+/// A reader of a repository. restic runs until the reader, its backups and their streams are dropped.
 #[derive(Clone)]
 pub struct Reader {
     repository: Repository,
@@ -49,10 +50,10 @@ pub struct Reader {
 }
 
 struct Mount {
-    /// It is not reaped before it is dropped, so the pid stays its own.
+    /// The process is not reaped before it is dropped, so its pid cannot be reused.
     process: Mutex<Process>,
     pid: u32,
-    /// Has a directory for each snapshot.
+    /// Directory with one subdirectory per snapshot.
     snapshots: PathBuf,
 }
 
@@ -67,7 +68,7 @@ pub struct Backup {
 /// A range of a file in a snapshot.
 struct Piece {
     path: String,
-    /// According to the manifest.
+    /// The file's size according to the manifest.
     file_bytes: u64,
     range: Range<u64>,
     /// The offset of the file in its volume, or 0.
@@ -101,7 +102,7 @@ impl Mount {
         Ok(Self { process: Mutex::new(process), pid, snapshots })
     }
 
-    /// The outer error is a stall.
+    /// Runs `work` on a mounted snapshot. The outer error means that restic stalled.
     async fn run<T, F>(&self, snapshot: Digest, work: F) -> Result<io::Result<T>>
     where
         T: Send + 'static,
@@ -139,8 +140,8 @@ impl Reader {
         Ok(Backup { reader: self.clone(), snapshot, manifest: Arc::new(manifest) })
     }
 
-    /// Whether a snapshot has a manifest, and every file that the manifest lists. Reads no other data. `false` is a proof:
-    /// whatever cannot be read is an error.
+    /// Whether a snapshot has a manifest, and every file that the manifest lists. Reads no other data.
+    /// `false` is definite, because a read failure is returned as an error.
     pub async fn is_complete(&self, snapshot: Digest) -> Result<bool> {
         if !self.run(snapshot, "the list of files", |root: PathBuf| has_manifest(&root)).await? {
             return Ok(false);
@@ -219,7 +220,7 @@ impl Backup {
         Ok(self.clone().read(piece).await?.1)
     }
 
-    /// Nothing is read before the stream is polled. Its errors wrap an [`Error`].
+    /// Streams a file. Nothing is read before the stream is polled. Its errors wrap an [`Error`].
     pub fn file(&self, path: &str) -> Result<ByteStream> {
         Ok(self.stream_file(path.to_owned(), self.file_bytes(path)?))
     }
@@ -278,7 +279,7 @@ impl Backup {
         self.read_ahead(pieces).map_ok(|(_, bytes)| bytes).map_err(io::Error::other).boxed()
     }
 
-    /// Each read is a task, so that it continues while the consumer is busy.
+    /// Reads pieces ahead. Each read is a task, so that it continues while the consumer is busy.
     fn read_ahead(
         &self,
         pieces: impl Iterator<Item = Piece> + Send + 'static,

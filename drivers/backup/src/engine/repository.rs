@@ -23,12 +23,12 @@ use crate::{
 const PIN_FOLDER: &str = r#"{ command exec 9<"${RESTIC_REPOSITORY#local:}"; } 2>/dev/null &&
 RESTIC_REPOSITORY=local:/proc/self/fd/9; exec "$@""#;
 
-/// The first [`save`](Self::save) creates the repository.
+/// A restic repository. The first [`save`](Self::save) creates it.
 #[derive(Clone)]
 pub struct Repository {
     pub(super) target: Target,
     pub(super) name: RepositoryName,
-    /// Relative to the location.
+    /// The repository's path, relative to the location.
     pub(super) path: String,
     pub(super) password: String,
     /// The key that the password opens.
@@ -54,7 +54,7 @@ impl Snapshot {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// Oldest first.
+    /// Snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
     /// Why some snapshots could not be loaded. If it is set, a snapshot that is not listed may still exist.
     pub unreadable: Option<String>,
@@ -106,7 +106,7 @@ impl Repository {
         Self { path: path.to_owned(), key_hint, ..target.city(password) }
     }
 
-    /// restic has a subdirectory in it for each target.
+    /// The cache directory, in which restic has a subdirectory for each target.
     pub(super) fn cache(&self) -> PathBuf {
         self.target.access.workspace.cache.join(&self.path)
     }
@@ -186,7 +186,7 @@ impl Repository {
         Ok(parse::<Config>(&self.run(Effort::Quick, arguments).await?.output)?.id)
     }
 
-    /// Fails if a repository that restic does not find may exist nevertheless.
+    /// Fails unless it is certain that a repository which restic did not find really does not exist.
     pub(super) async fn explain_absence(&self) -> Result<()> {
         match &*self.target.access.backend {
             Backend::Folder(path) => Box::pin(folder::ensure_mounted(path)).await,
@@ -233,7 +233,7 @@ impl Repository {
     }
 }
 
-/// restic only warns of files that it cannot load or remove, and exits with 0.
+/// Finds a warning about a file that restic could not load or remove. It exits with 0 in that case.
 pub(super) fn skipped_file(exit: &Exit) -> Option<String> {
     let is_warning = |line: &&str| {
         ["Ignoring ", "could not load", "unable to remove"].iter().any(|it| line.starts_with(it))

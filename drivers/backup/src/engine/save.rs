@@ -27,10 +27,11 @@ const EXIT_WITH_WARNINGS: i32 = 3;
 
 #[derive(Debug, Clone, Default)]
 pub struct SaveOptions {
-    /// Without commas.
+    /// Tags, which must not contain commas.
     pub tags: Vec<String>,
     pub time: Timestamp,
-    /// An earlier snapshot of the same item. None forces a read of everything; the data is still deduplicated.
+    /// An earlier snapshot of the same item. `None` forces a read of everything; the data is still
+    /// deduplicated.
     pub parent: Option<Digest>,
     /// The progress: the bytes that restic reads are added to it.
     pub read_bytes: Arc<AtomicU64>,
@@ -40,7 +41,7 @@ pub struct SaveOptions {
 pub struct Saved {
     pub snapshot: Digest,
     pub read_bytes: u64,
-    /// Before compression.
+    /// Bytes added, before compression.
     pub added_bytes: u64,
 }
 
@@ -58,7 +59,8 @@ impl Repository {
         let mut exit = self.back_up(&tree, options, options.parent).await?;
         let (mut doubtful, mut added_bytes) = (None, 0);
         if exit.code == Some(EXIT_WITH_WARNINGS) {
-            // A second pass reads whatever that snapshot lacks, and must end without warnings.
+            // The snapshot may be incomplete. A second pass reads whatever it lacks, and must end without
+            // warnings.
             let (snapshot, added) = self.summary(&exit).await?;
             (doubtful, added_bytes) = (Some(snapshot), added);
             exit = self.back_up(&tree, options, doubtful).await?;
@@ -76,7 +78,7 @@ impl Repository {
         Ok(Saved { snapshot, read_bytes, added_bytes: added_bytes + added })
     }
 
-    /// Runs restic until it has saved a snapshot. Each obstacle is removed at most once.
+    /// Runs restic until it has saved a snapshot. Each cause of failure is repaired at most once.
     async fn back_up(
         &self,
         tree: &Arc<Tree>,
@@ -143,7 +145,7 @@ impl Repository {
         Ok((only_match(listed.into_iter().map(|it| it.id), &snapshot_id).ok_or_else(unknown)?, data_added))
     }
 
-    /// Completes a short id from the file names in restic's cache, which saves a start.
+    /// Expands a short snapshot id from the file names in restic's cache, which avoids running restic.
     fn cached_snapshot(&self, prefix: &str) -> Option<Digest> {
         let (cache, shard) = (self.cache(), prefix.get(..2)?);
         let shards =
@@ -151,8 +153,8 @@ impl Repository {
         only_match(shards.flat_map(|it| file::parsed_names::<Digest>(&it).unwrap_or_default()), prefix)
     }
 
-    /// The map of some earlier backup of a volume: the last that this server saved, which needs no restic, or else that of
-    /// `parent`. Where a region's digest is unchanged, so are its segments.
+    /// Returns the segment map of an earlier backup of the volume: the last map that this server saved, which
+    /// needs no restic, or else that of `parent`. If a region's digest is unchanged, so are its segments.
     pub async fn previous_map(&self, volume: ResourceId, parent: Digest) -> Option<Arc<VolumeMap>> {
         let path = self.map_path(volume);
         if let Ok(Ok(map)) = spawn_blocking(move || read_map(&path)).await {
@@ -172,7 +174,7 @@ fn only_match(ids: impl Iterator<Item = Digest>, prefix: &str) -> Option<Digest>
     matches.next().is_none().then_some(first)
 }
 
-/// The checksum rejects a torn or damaged file.
+/// Writes a map with a checksum, by which a torn or damaged file is rejected.
 fn write_map(path: &Path, map: &VolumeMap) -> io::Result<()> {
     let mut encoder = zstd::Encoder::new(file::create_private(path)?, 1)?;
     encoder.include_checksum(true)?;

@@ -15,9 +15,10 @@ use tokio::process::Command;
 use super::{Error, Result, access::MemoryFile, process::run_tool};
 
 const PACKAGE: &str = "openssh-client";
-/// Longer than the time-out that `ssh-keyscan` is given.
+/// Time limit of `ssh-keyscan`. It is longer than the timeout that the program is given.
 const SCAN_LIMIT: Limit = Limit::Deadline(Duration::from_secs(60));
-/// The host is called `target` everywhere. Keep-alives end a dead connection after four minutes, before restic counts as stalled.
+/// SSH options. The host's alias is always `target`. Keep-alives end a dead connection after four minutes,
+/// before restic counts as stalled.
 const OPTIONS: &str = "\
 HostKeyAlias target
 StrictHostKeyChecking yes
@@ -36,7 +37,7 @@ pub(super) struct Sftp {
     path: String,
     config: MemoryFile,
     askpass: MemoryFile,
-    /// The other two files contain their paths.
+    /// Files that must stay open, because the other two files contain their paths.
     _referenced: [MemoryFile; 2],
     _tunnel: Option<Loopback>,
 }
@@ -109,7 +110,7 @@ impl Sftp {
         run_tool(PACKAGE, &mut sftp).await
     }
 
-    /// None if the host does not report it.
+    /// Returns `None` if the host does not report its free space.
     pub(super) async fn free_bytes(&self) -> Option<u64> {
         let table = self.run("df").await.ok()?;
         let mut kib = table.lines().next_back()?.split_whitespace().map(|it| it.parse::<u64>().ok());
@@ -118,7 +119,7 @@ impl Sftp {
     }
 }
 
-/// None: the host is reached without the outbound proxy.
+/// Returns `None` if the host is reached without the outbound proxy.
 fn tunnel_to(host: &str, port: u16) -> std::io::Result<Option<Loopback>> {
     outbound::proxy()
         .filter(|it| it.serves(host))

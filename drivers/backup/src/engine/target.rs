@@ -9,9 +9,10 @@ use super::{
 };
 use crate::rest::RepositoryName;
 
-/// Public: the repository holds only sealed data. It is a stored format.
+/// Password of the recovery repository. It is public, because that repository holds only sealed data. This is
+/// a stored format.
 pub const RECOVERY_PASSWORD: &str = "recovery";
-/// Four of restic's packs.
+/// Minimum free space: four of restic's packs.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
 #[derive(Clone)]
@@ -22,7 +23,7 @@ pub struct Target {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Probe {
-    /// Known for folders and most SFTP servers.
+    /// Free space, which is known for folders and most SFTP servers.
     pub free_bytes: Option<u64>,
     pub folder: Option<FolderInfo>,
 }
@@ -75,7 +76,7 @@ impl Target {
         Self::discover(unknown.access).await
     }
 
-    /// The id of the `recovery` repository. A copy of the target has the same.
+    /// The target's id, which is that of its `recovery` repository. A copy of the target has the same id.
     pub fn id(&self) -> Digest {
         self.id
     }
@@ -118,7 +119,7 @@ impl Target {
     /// Checks that the target answers, is the one that was added, accepts a write and has space. Needs no key of the city.
     pub async fn probe(&self) -> Result<Probe> {
         match self.confirm(Intent::Write).await {
-            // The lock of `remove_sealed` is no fault of the target.
+            // A lock held by `remove_sealed` is not a fault of the target, so check only that it can be read.
             Err(Error::Busy(_)) => self.confirm(Intent::Read).await?,
             confirmed => confirmed?,
         }
@@ -136,8 +137,8 @@ impl Target {
         }
     }
 
-    /// Adds an entry of a few KiB at most, also if its label exists. The entry is the tags of an empty snapshot, so one command
-    /// lists all entries, and a removal needs no prune.
+    /// Adds an entry of a few KiB at most, even if its label exists. The entry is stored in the tags of an
+    /// empty snapshot, so one command lists all entries, and removing one needs no prune.
     pub async fn store_sealed(&self, blob: &SealedBlob, time: Timestamp) -> Result<()> {
         let tags = vec![format!("label:{}", blob.label), format!("sealed:{}", BASE64.encode(&blob.sealed))];
         let options = SaveOptions { tags, time, ..SaveOptions::default() };

@@ -28,7 +28,7 @@ pub trait VolumeSource: Send + Sync {
 
 /// The contents of one snapshot. Paths are relative, such as `images/DIGEST`.
 pub struct Tree {
-    /// The first is the root.
+    /// The tree's nodes, starting with the root.
     nodes: Vec<Node>,
     manifest: Manifest,
 }
@@ -39,11 +39,11 @@ enum Node {
     Volume { id: ResourceId, map: Arc<VolumeMap>, source: Arc<dyn VolumeSource> },
 }
 
-/// restic reads a file again only if these differ from the parent snapshot.
+/// File metadata. restic reads a file again only if this differs from the parent snapshot.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stat {
     pub(super) size: u64,
-    /// Since 1970.
+    /// Modification time since 1970.
     pub(super) modified: Duration,
 }
 
@@ -151,7 +151,7 @@ impl Tree {
         &self.nodes[at]
     }
 
-    /// None for a directory.
+    /// Returns `None` for a directory.
     pub(super) fn stat(&self, entry: Entry) -> Option<Stat> {
         match (self.node(entry), entry) {
             (Node::File { stat, .. }, _) => Some(*stat),
@@ -205,7 +205,7 @@ impl Tree {
         }
     }
 
-    /// None for a directory.
+    /// Returns `None` for a directory.
     pub(super) fn contents(&self, entry: Entry) -> Option<Contents> {
         match (self.node(entry), entry) {
             (Node::File { path, stat, open }, _) => {
@@ -226,7 +226,8 @@ async fn paced(piece: Bytes) -> io::Result<Bytes> {
     Ok(piece)
 }
 
-/// The file's time is 60 bits of its hash, so restic detects a change that leaves the size as it was.
+/// Creates a file whose modification time is 60 bits of its hash, so that restic detects a change even if the
+/// size stays the same.
 fn memory_file(path: &str, contents: Bytes) -> Node {
     let hash: [u8; 32] = Sha256::digest(&contents).into();
     let nanos = u64::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")) >> 4;

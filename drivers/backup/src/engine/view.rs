@@ -41,14 +41,16 @@ use super::{
 
 /// Runs a program in the mount that is its standard input. `PWD` gives the directory the absolute name that restic requires.
 pub(super) const ENTER: &[&str] = &["env", "-C", "/proc/self/fd/0", "PWD=/proc/self/cwd"];
-/// The tree never changes.
+/// A long cache lifetime is safe, because the tree never changes.
 pub(super) const TTL: Duration = Duration::from_secs(24 * 3600);
-/// Shorter than restic's stall limit, so that the error names the source and not the target.
+/// Timeout for reading a source. It is shorter than restic's stall limit, so that the error names the source
+/// and not the target.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(240);
-/// restic has three files open, and one read in flight on each.
+/// Maximum number of queued requests. restic has three files open, with one read in flight on each.
 const QUEUE_MAX: usize = 8;
 
-/// Dropping it fails restic's reads, so kill restic first: it would save a snapshot without those files.
+/// The mounted view of a tree. Dropping it fails restic's reads, so kill restic first, or it would save a
+/// snapshot without those files.
 pub(super) struct View {
     tree: Arc<Tree>,
     opened: mpsc::Receiver<OpenFile>,
@@ -85,7 +87,7 @@ pub(super) fn mount_detached(
     options.iter().try_for_each(|option| fsconfig_set_flag(&context, *option))?;
     fsconfig_create(&context)?;
     let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
-    // If the session fails, so does its reader.
+    // If the FUSE session fails, the reader gets errors too.
     std::thread::Builder::new()
         .name("backup-view".into())
         .spawn(move || Session::from_fd(server, device, SessionACL::All).run())?;
@@ -155,7 +157,8 @@ impl OpenFile {
     }
 
     async fn answer_reads(&mut self, contents: &mut Contents, read_bytes: &AtomicU64) -> io::Result<()> {
-        // restic opens its next file while it reads two others. A segment is fetched meanwhile, but a stream could idle for hours.
+        // restic opens its next file while it still reads two others. Prefetch a segment, but open a stream
+        // only at its first read, because it could idle for hours.
         if !matches!(self.entry, Entry::Segment(..)) {
             let Some(read) = self.reads.recv().await else { return Ok(()) };
             self.first = Some(read);
@@ -182,7 +185,7 @@ impl OpenFile {
     }
 }
 
-/// Empty only at the end of a source that has its declared size.
+/// Returns the next piece, which is empty only at the end of a source that has its declared size.
 async fn next_piece(contents: &mut Contents, position: u64) -> io::Result<Bytes> {
     let size = contents.size;
     loop {
@@ -201,8 +204,8 @@ async fn next_piece(contents: &mut Contents, position: u64) -> io::Result<Bytes>
     }
 }
 
-/// The low half is the node, and the high half the part of a volume. restic stores inode numbers, so those of segments must not
-/// depend on other segments.
+/// Computes an inode number. The low half is the node, and the high half the part of a volume. restic stores
+/// inode numbers, so those of segments must not depend on other segments.
 fn inode(entry: Entry) -> u64 {
     let (at, part) = match entry {
         Entry::Node(at) => (at, 0),
@@ -260,7 +263,7 @@ impl Filesystem for Server {
 
     fn open(&mut self, _: &Request<'_>, ino: u64, _: i32, reply: ReplyOpen) {
         let (sender, reads) = mpsc::channel(QUEUE_MAX);
-        // Without a view, the reads fail.
+        // If the view has been dropped, the send fails and so do the file's reads.
         let _ = self.opened.blocking_send(OpenFile { entry: entry_of(ino), reads, first: None });
         self.last_handle += 1;
         self.handles.insert(self.last_handle, sender);

@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// restic transfers several files at a time, which together fill the link.
+/// Parts in flight per file. restic transfers several files at a time, which together fill the link.
 const IN_FLIGHT_PER_FILE: usize = 2;
 const PART_BYTES: u64 = CHUNK_BYTES as u64;
 

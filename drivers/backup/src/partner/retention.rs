@@ -14,18 +14,21 @@ use crate::{
 
 /// An upload without a new part for this long is abandoned.
 const STAGED_S: u64 = 3600;
-/// Bounds the file. Beyond it, the newest of the earlier periods also covers later files.
+/// Maximum number of earlier lock periods that are recorded, which bounds the file's size. Beyond that, the
+/// newest earlier period also covers later files.
 const EARLIER_PERIODS_MAX: usize = 32;
-/// An idle repository gets this name first, so that a crash leaves no partial repository.
+/// Name to which an idle repository is renamed before its removal, so that a crash leaves no partial
+/// repository.
 const EXPIRED: &str = "expired";
 
-/// **This is a stored format.**
+/// The lock periods of a hosted target. **This is a stored format.**
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Retention {
     lock_s: u64,
-    /// Longer periods, in descending order, each with the last arrival that it covers.
+    /// Earlier, longer lock periods in descending order, each with the latest upload time to which it
+    /// applies.
     earlier: Vec<(u64, Timestamp)>,
-    /// Applies if the state no longer lists the vault.
+    /// Retention limit that applies if the state no longer lists the vault.
     keep_s_max: u64,
 }
 
@@ -47,7 +50,8 @@ impl Retention {
         Self { lock_s, earlier, keep_s_max: limits.keep_s_max }
     }
 
-    /// An older file never has a shorter period, so a pack outlasts the indexes that name it.
+    /// Returns the lock period of a file. An older file never has a shorter period, so a pack outlasts the
+    /// indexes that refer to it.
     fn lock_s_of(&self, stored_at: Timestamp) -> u64 {
         self.earlier.iter().find(|(_, last)| stored_at <= *last).map_or(self.lock_s, |(seconds, _)| *seconds)
     }
@@ -107,7 +111,8 @@ impl Expiry<'_> {
             let path = dir.join(STAGED).join(name);
             self.when_older(&path, STAGED_S, |used| remove(&path, used))?;
         }
-        // In reverse alphabetical order, snapshots go before indexes, and those before the packs that they name.
+        // Reverse alphabetical order removes snapshots before indexes, and indexes before the packs that they
+        // refer to.
         let mut markers = names(&dir.join(HIDDEN))?;
         markers.sort_unstable();
         for name in markers.iter().rev() {

@@ -39,11 +39,11 @@ pub(super) const RETENTION: &str = "retention.json";
 pub(super) const HIDDEN: &str = "hidden";
 pub(super) const STAGED: &str = "staged";
 pub(super) const USED: &str = "used";
-/// Twice restic's largest pack size.
+/// Maximum file size: twice restic's largest pack size.
 const FILE_BYTES_MAX: u64 = 256 << 20;
-/// Each entry can cost a disk seek, and the page must be complete within the link's timeout.
+/// Files per page. Each entry can cost a disk seek, and the page must be complete within the link's timeout.
 pub(super) const PAGE_FILES: usize = 1000;
-/// So many of a repository's locks are accepted beyond the quota.
+/// Number of a repository's locks that are accepted beyond the quota.
 const EXEMPT_LOCKS_MAX: usize = 32;
 
 /// One city's repositories, for the duration of a request.
@@ -93,7 +93,7 @@ impl<'a> HostedTarget<'a> {
         self.dir(file.repository).join(area).join(file.path_in_repository().replace('/', "-"))
     }
 
-    /// None: the file is not in the view.
+    /// Returns `None` if the file is not in the view.
     fn entry(&self, file: RepositoryFile, view: View) -> io::Result<Option<FileEntry>> {
         let Some(metadata) = found(fs::metadata(self.path(file)))? else { return Ok(None) };
         let stored_at = modified(&metadata)?;
@@ -194,7 +194,8 @@ impl<'a> HostedTarget<'a> {
         if !self.root.join(RETENTION).try_exists()? {
             return Err(refused("the vault has no lock period yet"));
         }
-        // The key of a new repository would make the hidden one unreadable.
+        // Refuse to create a repository over a deleted one that is still retained: the new key would make the
+        // old one unreadable.
         if self.path_in(HIDDEN, file.repository.config()).try_exists()? {
             return Err(refused(format!(
                 "the repository {} was deleted, and accepts no files until it is recovered or has expired",
@@ -215,7 +216,8 @@ impl<'a> HostedTarget<'a> {
         Ok(staged)
     }
 
-    /// restic needs a lock to restore from a full vault, or to forget backups in it.
+    /// Whether a file is exempt from the quota. restic needs a lock to restore from a full vault, or to
+    /// forget backups in it.
     fn is_exempt(&self, file: RepositoryFile, end: u64) -> io::Result<bool> {
         if file.kind != FileKind::Lock || end > BLOCK_BYTES {
             return Ok(false);
@@ -249,7 +251,7 @@ impl<'a> HostedTarget<'a> {
                 fs::rename(&staged_path, &path)?;
             }
         }
-        // A file from before a crash may be visible without being durable.
+        // Sync the directory, because a file written before a crash may be visible without being durable.
         sync_dir(dir)?;
         let marker = self.path_in(HIDDEN, file);
         if marker.try_exists()? {
@@ -260,7 +262,7 @@ impl<'a> HostedTarget<'a> {
     }
 
     fn delete(&self, file: RepositoryFile, used: &mut u64) -> io::Result<()> {
-        // restic deletes a file whose upload has failed.
+        // Also remove the partial upload, because restic deletes a file whose upload has failed.
         remove(&self.path_in(STAGED, file), used)?;
         if self.entry(file, View::Current)?.is_none() {
             return Ok(());
@@ -279,7 +281,8 @@ impl<'a> HostedTarget<'a> {
         if !dir.try_exists()? {
             return Ok(());
         }
-        // In alphabetical order, packs return before the indexes that name them, and those before the snapshots.
+        // Alphabetical order restores packs before the indexes that refer to them, and indexes before
+        // snapshots.
         let mut markers = names(&dir)?;
         markers.sort_unstable();
         markers.iter().try_for_each(|name| remove(&dir.join(name), used))?;

@@ -13,7 +13,8 @@ use tokio::{io::AsyncReadExt, process::Child};
 use super::{Priority, Repository, last_words, unstartable};
 
 const PIECE_BYTES: usize = 1 << 20;
-/// Every run of a schedule prunes once, but few prunes move the data of one backup.
+/// Maximum number of times a dump restarts after a concurrent prune. Every scheduled run prunes once, but few
+/// prunes move a given backup's data.
 const RESTARTS_MAX: u32 = 3;
 
 /// The file of one snapshot.
@@ -56,7 +57,7 @@ impl Dump {
         Ok(Attempt { child, index, position: 0 })
     }
 
-    /// Empty if the directory is unreadable, which restic reports.
+    /// Lists the index files. Empty if the directory is unreadable, which restic reports.
     async fn index(&self) -> BTreeSet<OsString> {
         let mut names = BTreeSet::new();
         if let Ok(mut entries) = tokio::fs::read_dir(self.repository.place.join("index")).await {
@@ -86,7 +87,7 @@ impl Reader {
                 return Ok(None);
             }
             let index = self.dump.repository.progress.watch(None, self.dump.index()).await;
-            // Only a prune removes index files.
+            // A missing index file shows that a prune has run, because only a prune removes them.
             let was_pruned = !attempt.index.is_subset(&index.map_err(io::Error::other)?);
             if !was_pruned || self.restarts == RESTARTS_MAX {
                 return Err(io::Error::other(last_words(&String::from_utf8_lossy(&output.stderr))));
@@ -97,7 +98,7 @@ impl Reader {
 }
 
 impl Attempt {
-    /// The next bytes at or after `offset`; none at the end of the output.
+    /// The next bytes at or after `offset`, or `None` at the end of the output.
     async fn read_from(&mut self, offset: u64) -> io::Result<Option<Bytes>> {
         let output = self.child.stdout.as_mut().expect("its output is a pipe");
         let skipped = offset.saturating_sub(self.position);

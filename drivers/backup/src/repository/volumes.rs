@@ -12,7 +12,8 @@ use crate::{
     keys::Hint,
 };
 
-/// The digests that detect changes are not cryptographic, so the first backup in each such period reads everything.
+/// Interval between backups that read the entire volume, because the digests that detect changes are not
+/// cryptographic.
 const REREAD_MS: u64 = 30 * DAY_MS;
 const ZEROS_BYTES: usize = 1 << 20;
 
@@ -72,7 +73,7 @@ impl Repository {
     }
 }
 
-/// restic verifies the hash of everything that it returns.
+/// Reads a backup back to verify it. restic checks the hash of everything that it returns.
 async fn read_back(engine: &engine::Repository, snapshot: Digest, volume: ResourceId) -> engine::Result<()> {
     let mut extents = engine.open(snapshot).await?.volume(volume, 0)?;
     while let Some((_, bytes)) = extents.try_next().await? {

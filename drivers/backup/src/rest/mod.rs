@@ -35,10 +35,10 @@ use tokio_util::task::AbortOnDropHandle;
 use self::requests::Handler;
 use crate::vault::{VaultError, failed};
 
-/// One restic opens about six.
+/// Connection limit. One restic process opens about six.
 const CONNECTIONS_MAX: usize = 128;
 const CONNECTION_BUFFER_BYTES: usize = 64 << 10;
-/// Longer than the 90 s after which restic closes an idle connection itself.
+/// Idle timeout. It exceeds the 90 s after which restic closes an idle connection itself.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// After a permanent error, restic has this long to remove its lock and exit.
@@ -48,7 +48,7 @@ pub type Result<T> = std::result::Result<T, VaultError>;
 pub type Chunks = BoxStream<'static, Result<Bytes>>;
 
 pub struct Contents {
-    /// Of the complete file.
+    /// Size of the complete file.
     pub size: u64,
     /// The requested range, up to the end of the file.
     pub chunks: Chunks,
@@ -57,13 +57,13 @@ pub struct Contents {
 /// The repositories of one target. An implementation has its own timeouts.
 #[async_trait]
 pub trait Storage: Send + Sync {
-    /// Empty if the repository does not exist.
+    /// Lists the files of one kind. Empty if the repository does not exist.
     fn list(&self, repository: RepositoryName, kind: FileKind) -> BoxStream<'static, Result<FileEntry>>;
-    /// None: the file does not exist.
+    /// Returns `None` if the file does not exist.
     async fn read(&self, file: RepositoryFile, range: Range<u64>) -> Result<Option<Contents>>;
     /// Stores the file durably, or not at all.
     async fn write(&self, file: RepositoryFile, chunks: &mut Chunks) -> Result<()>;
-    /// A missing file is no error.
+    /// Deletes a file. A missing file is not an error.
     async fn delete(&self, file: RepositoryFile) -> Result<()>;
 }
 
@@ -103,7 +103,8 @@ impl Relay {
         self.error.borrow().clone()
     }
 
-    /// Awaits work that runs restic, and drops it if it continues after a permanent error. Concurrent jobs need a relay each.
+    /// Awaits work that runs restic, and cancels it if it continues after a permanent storage error.
+    /// Concurrent jobs each need their own relay.
     pub async fn supervise<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         self.error.send_replace(None);
         let mut changes = self.error.subscribe();

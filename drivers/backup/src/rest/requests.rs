@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::{Chunks, Contents, FileKind, RepositoryFile, RepositoryName, Result, Storage};
 use crate::vault::{VaultError, failed};
 
-/// A transfer buffers up to 3 MiB. One restic runs five.
+/// Maximum number of concurrent transfers. Each buffers up to 3 MiB, and one restic runs five.
 const TRANSFERS_MAX: usize = 8;
 const LISTING_TYPE: &str = "application/vnd.x.restic.rest.v2";
 
@@ -74,7 +74,7 @@ impl Handler {
             Ok(response) => return response,
             Err(error) => error,
         };
-        // Without the rest of its upload being read, restic would see a broken connection instead of the status.
+        // Drain the upload first, or restic would see a broken connection instead of the status code.
         while let Some(Ok(_)) = body.next().await {}
         self.record(&error);
         match error {
@@ -103,7 +103,8 @@ impl Handler {
                     None => StatusCode::NOT_FOUND.into_response(),
                 });
             }
-            // restic takes any error for a missing repository, and would then add a key that does not fit the existing one.
+            // Check whether the repository exists: restic treats any error as a missing repository, and would
+            // then add a key that does not fit the existing one.
             (&Method::POST, Some(Resource::Repository(repository))) => {
                 if self.storage.read(repository.config(), 0..0).await?.is_some() {
                     return Err(failed(format!("the repository {repository} exists already")));
@@ -125,14 +126,15 @@ impl Handler {
         Ok(StatusCode::OK.into_response())
     }
 
-    /// Locks do not queue: restic gives up if it cannot refresh its lock.
+    /// Waits for a transfer slot. Lock files need none, because restic gives up if it cannot refresh its
+    /// lock.
     async fn admit(&self, file: RepositoryFile) -> Option<OwnedSemaphorePermit> {
         if file.kind == FileKind::Lock { None } else { self.transfers.clone().acquire_owned().await.ok() }
     }
 
     async fn list(&self, repository: RepositoryName, kind: FileKind) -> Result<Response> {
         let mut files = self.storage.list(repository, kind).fuse();
-        // An error on the first page still gets a status code.
+        // Fetch the first page before responding, so that its error can still become a status code.
         let first = files.try_next().await?;
         let mut separator = "";
         let items = stream::iter(first.map(Ok)).chain(files).map_ok(move |file| {

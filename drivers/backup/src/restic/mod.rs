@@ -15,13 +15,14 @@ use tokio::process::{Child, Command};
 
 pub use self::progress::{Progress, Stalled};
 
-/// The server's own variables with these prefixes would override the repository or its credentials.
+/// Prefixes of environment variables that restic must not inherit, because they would override the repository
+/// or its credentials.
 const IGNORED_VARIABLES: [&str; 3] = ["RESTIC_", "AWS_", "SSH_"];
 
 /// How restic competes for the server's processors and disks.
 #[derive(Clone, Copy)]
 pub enum Priority {
-    /// Somebody waits for the result.
+    /// A user is waiting for the result.
     Normal,
     /// Lower than that of tenants, but never idle: a busy server must still finish its backups.
     Background,
@@ -30,7 +31,7 @@ pub enum Priority {
 /// A command for [`spawn`], to which the caller adds restic's arguments. `wrapper` is empty, or a program that executes its
 /// remaining arguments without forking.
 pub fn command(priority: Priority, wrapper: &[&str], password: &str) -> Command {
-    // With a controlling terminal, restic would give it to ssh.
+    // restic must have no controlling terminal, because it would hand that terminal to ssh.
     let mut command = Command::from(match priority {
         Priority::Normal => scp_host::priority::tenant("setsid"),
         Priority::Background => scp_host::priority::background("setsid"),
@@ -46,7 +47,8 @@ pub fn command(priority: Priority, wrapper: &[&str], password: &str) -> Command 
     command
 }
 
-/// The kernel sends the parent-death signal when the parent *thread* ends, so each process gets a thread that outlives it.
+/// Spawns a process from a thread that outlives it, because the kernel sends the parent-death signal when the
+/// parent *thread* ends.
 pub fn spawn(mut command: Command) -> io::Result<Child> {
     let runtime = tokio::runtime::Handle::current();
     let (sender, started) = mpsc::sync_channel(1);

@@ -11,11 +11,12 @@ use std::{
 
 use scp_host::program::Work;
 
-/// A NAS restarts within this time.
+/// Maximum time without progress, which is enough for a NAS to restart.
 const STALL_MAX: Duration = Duration::from_secs(300);
-/// Most work ends before the first check, and is never examined.
+/// Interval between progress checks. Most work ends before the first one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// An idle restic reads and writes a few bytes, and uses a little processor time.
+/// Minimum I/O that counts as progress. Even an idle restic reads and writes a few bytes, and uses a little
+/// processor time.
 const PROGRESS_BYTES_MIN: u64 = 16 << 10;
 const PROGRESS_TICKS_MIN: u64 = 300;
 
@@ -23,7 +24,8 @@ const PROGRESS_TICKS_MIN: u64 = 300;
 #[error("no progress for {} minutes; check that the backup folder's disk or NAS answers", STALL_MAX.as_secs() / 60)]
 pub struct Stalled;
 
-/// Watches the uses of a folder. After one has stalled, all later ones fail immediately, so a run releases its volumes.
+/// Detects stalled operations on a backup folder. After one has stalled, all later operations fail
+/// immediately, so that the backup run releases its volumes.
 #[derive(Clone, Default)]
 pub struct Progress {
     has_stalled: Arc<AtomicBool>,

@@ -17,11 +17,11 @@ use crate::{
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// S3 servers reject requests under load, and expect a retry.
+/// Delays between retries. S3 servers reject requests under load, and expect a retry.
 const RETRY_PAUSES_MS: [u64; 3] = [200, 1000, 4000];
 /// The clock skew that S3 tolerates.
 const SIGNATURE_VALID_S: u64 = 900;
-/// A page of 1,000 objects with the longest keys is smaller.
+/// Maximum size of a response body. A page of 1,000 objects with the longest keys is smaller.
 const BODY_BYTES_MAX: usize = 4 << 20;
 const MESSAGE_CHARACTERS_MAX: usize = 300;
 
@@ -31,7 +31,7 @@ pub struct Bucket {
     http: reqwest::Client,
     credentials: Arc<Credentials>,
     pub(super) address: Arc<rusty_s3::Bucket>,
-    /// Empty, or with a final slash.
+    /// Key prefix: empty, or with a trailing slash.
     pub(super) prefix: String,
 }
 
@@ -88,7 +88,8 @@ struct ErrorResponse {
 }
 
 impl Bucket {
-    /// Sends no request. Only these credentials are used, never those of the environment.
+    /// Creates a client without sending a request. Only these credentials are used, never those of the
+    /// environment.
     pub fn new(location: &TargetLocation, credentials: &TargetCredentials) -> Result<Self> {
         let (
             TargetLocation::S3 { endpoint, region, bucket, prefix, authority },
@@ -130,7 +131,7 @@ impl Bucket {
         Ok(self.send_unless(request, &[]).await?.expect("no error code is expected"))
     }
 
-    /// None: the server returned one of the expected error codes.
+    /// Returns `None` if the server returned one of the expected error codes.
     pub(super) async fn send_unless(&self, request: Request, expected: &[&str]) -> Result<Option<Response>> {
         for pause_ms in RETRY_PAUSES_MS {
             match self.attempt(&request, expected).await {

@@ -20,12 +20,13 @@ use crate::{
     vault::failed,
 };
 
-/// S3's maximum. Tests use small pages, which split the versions of an object.
+/// Page size of listings, which is S3's maximum. Tests use small pages, which split the versions of an
+/// object.
 const PAGE_ENTRIES: &str = if cfg!(test) { "3" } else { "1000" };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
-    /// These entries have no version id.
+    /// Only current objects, whose entries have no version ID.
     Current,
     AllVersions,
 }
@@ -47,7 +48,7 @@ pub(super) struct Version {
     pub size: u64,
 }
 
-/// Both lists start with the newest entry.
+/// An object's versions and delete markers. Both lists start with the newest entry.
 pub(super) struct Object {
     pub file: RepositoryFile,
     pub versions: Vec<Version>,
@@ -83,9 +84,9 @@ struct Pager {
     bucket: Bucket,
     scope: Scope,
     prefix: String,
-    /// The parameters that select the next page; none after the last page.
+    /// The parameters that select the next page, or `None` after the last page.
     cursor: Option<Vec<(&'static str, String)>>,
-    /// By key. Between pages, it holds the last object, whose versions may continue.
+    /// Objects by key. Between pages, it holds the last object, whose versions may continue.
     objects: BTreeMap<String, Object>,
 }
 

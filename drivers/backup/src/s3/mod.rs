@@ -27,6 +27,6 @@ pub use protection::{LOCK_EXTRA_S, Protection};
 pub use setup::{BucketStatus, DefaultRetention};
 
 const DAY_S: u64 = 24 * 3600;
-/// Requests about single objects are small, so latency limits their rate.
+/// Number of concurrent requests. Requests about single objects are small, so latency limits their rate.
 const REQUESTS_IN_FLIGHT: usize = 16;
 const XML_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";

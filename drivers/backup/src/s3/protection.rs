@@ -21,7 +21,8 @@ use crate::{
 pub const LOCK_EXTRA_S: u64 = 10 * DAY_S;
 /// Locks are extended when they exceed the retention by less than this.
 const EXTEND_BELOW_S: u64 = DAY_S;
-/// An object may be dated at the start of its upload, and so before a listing that lacked it.
+/// Maximum duration of an upload. S3 may date an object at the start of its upload, so it can appear older
+/// than a listing that did not include it.
 const UPLOAD_MS_MAX: u64 = 30 * 60 * 1000;
 
 /// The result of [`Bucket::protect`], by the S3 server's clock. The default means that nothing is known to be locked.
@@ -75,7 +76,7 @@ impl Bucket {
         // These codes mean that restic has deleted the object since the listing.
         let deleted = ["NoSuchKey", "MethodNotAllowed"];
         let result = self.send_unless(request.query("retention", "").body(body), &deleted).await.map(drop);
-        // S3 refuses to shorten a lock.
+        // S3 refuses to shorten a lock, so check whether the existing lock is already long enough.
         if matches!(result, Err(VaultError::Failed(_)))
             && let Ok(lock) = self.retention(object.file, original).await
             && lock.mode == COMPLIANCE
@@ -101,7 +102,8 @@ impl Bucket {
         let default_s = status.default_retention.map_or(0, |it| it.seconds());
         let wait_s = default_s.max(keep_s.saturating_add(LOCK_EXTRA_S));
         let mut remaining = self.remove_deleted(repository, FileKind::Lock, status.now, default_s).await?;
-        // A file goes before those that it names, so that the history stays valid after an interruption.
+        // Remove a file before those that it refers to, so that the history stays valid after an
+        // interruption.
         for kind in [FileKind::Snapshot, FileKind::Index, FileKind::Pack, FileKind::Key, FileKind::Config] {
             remaining += self.remove_deleted(repository, kind, status.now, wait_s).await?;
         }
@@ -124,16 +126,18 @@ impl Bucket {
         Ok(remaining)
     }
 
-    /// Returns whether the object remains although it is deleted.
+    /// Destroys a deleted object if it has expired. Returns whether a deleted object still remains.
     async fn remove_object(&self, object: Object, now: Timestamp, wait_s: u64) -> Result<bool> {
         let Some(deleted_at) = object.deleted_at() else { return Ok(false) };
         if now.since_ms(deleted_at) / 1000 < wait_s {
             return Ok(true);
         }
-        // The original goes after its replacements, and the markers last, so that an interruption exposes no version.
+        // Remove the original after its replacements, and the markers last, so that an interruption exposes
+        // no version.
         for version in object.versions.iter().chain(&object.markers) {
             if let Err(error) = self.delete_version(object.file, version).await {
-                // The lock of an earlier, longer retention may still apply.
+                // The deletion may have failed because a lock from an earlier, longer retention period still
+                // applies.
                 let lock = self.retention(object.file, version).await;
                 return if lock.is_ok_and(|it| it.retain_until_date >= now) { Ok(true) } else { Err(error) };
             }

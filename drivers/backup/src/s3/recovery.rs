@@ -51,19 +51,20 @@ impl Bucket {
             let source = format!("{}?{}", source.path(), source.query().unwrap_or_default());
             let request = Request::new(Method::Put, "PutObject").object(object.file, "");
             let reply = small_body(self.send(request.header("x-amz-copy-source", &source)).await?).await?;
-            // A copy can fail after its status 200 was sent.
+            // Check the body, because S3 can fail a copy after it has sent status 200.
             if !String::from_utf8_lossy(&reply).contains("<CopyObjectResult") {
                 return Err(VaultError::Unreachable(format!("the S3 server failed to copy {}", object.file)));
             }
         }
-        // The newest marker goes last, so that an interruption does not make the deletion look older.
+        // Remove the newest marker last, so that an interruption does not make the deletion look older.
         for marker in object.markers.iter().rev() {
             self.delete_version(object.file, marker).await?;
         }
         Ok(())
     }
 
-    /// With server-side encryption, equal contents can have different ETags. That costs a needless copy, but must not block a repository.
+    /// Whether an object's original contents were replaced. With server-side encryption, equal contents can
+    /// have different ETags; that may cost a needless copy, but must not block a repository.
     async fn is_overwritten(&self, object: &Object) -> Result<bool> {
         let [newest, .., original] = object.versions.as_slice() else { return Ok(false) };
         if object.file.kind != FileKind::Config || newest.size != original.size {

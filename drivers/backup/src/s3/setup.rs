@@ -21,7 +21,7 @@ pub struct BucketStatus {
     pub is_versioned: bool,
     pub has_object_lock: bool,
     pub default_retention: Option<DefaultRetention>,
-    /// By the S3 server's clock, in whole seconds.
+    /// The S3 server's current time, in whole seconds.
     pub now: Timestamp,
 }
 
@@ -36,7 +36,7 @@ pub struct DefaultRetention {
 }
 
 impl DefaultRetention {
-    /// Counts every year as a leap year.
+    /// Returns the period in seconds, counting every year as a leap year.
     pub fn seconds(&self) -> u64 {
         (u64::from(self.days) + u64::from(self.years) * 366) * DAY_S
     }
@@ -81,7 +81,7 @@ impl BucketStatus {
 }
 
 impl Bucket {
-    /// None: the bucket does not exist.
+    /// Returns `None` if the bucket does not exist.
     pub async fn inspect(&self) -> Result<Option<BucketStatus>> {
         let request = Request::new(Method::Get, "GetBucketVersioning").query("versioning", "");
         let Some(response) = self.send_unless(request, &["NoSuchBucket"]).await? else { return Ok(None) };
@@ -109,7 +109,7 @@ impl Bucket {
         }
         let mut request =
             Request::new(Method::Put, "CreateBucket").header("x-amz-bucket-object-lock-enabled", "true");
-        // AWS rejects the name of its default region.
+        // Omit the region if it is the default, because AWS rejects that name here.
         if self.address.region() != "us-east-1" {
             request = request.body(format!(
                 "<CreateBucketConfiguration xmlns=\"{XML_NAMESPACE}\"><LocationConstraint>{}</LocationConstraint>\

@@ -7,7 +7,7 @@ pub mod store;
 /// Why a request to a partner or a bucket has no result.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum VaultError {
-    /// Further requests would fail in the same way, and as slowly.
+    /// The partner is unreachable, so further requests would fail in the same way, and as slowly.
     #[error("{0}")]
     Unreachable(String),
     #[error("{0}")]

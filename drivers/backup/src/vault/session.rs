@@ -14,26 +14,28 @@ use serde::Deserialize;
 
 use super::{VaultError, blocking, crypto, failed};
 
-/// So many chunks are in flight. All of them must cross the link within its timeout, which needs about 1 Mbit/s.
+/// Number of chunks in flight. All of them must cross the link within its timeout, which needs about 1
+/// Mbit/s.
 pub(crate) const IN_FLIGHT: usize = 4;
 
-/// The record of a volume or a database is a list of these, as JSON. **This is a stored format.**
+/// A file in a backup. The record of a volume or a database is a JSON list of these. **This is a stored
+/// format.**
 #[derive(Debug, Clone, Deserialize)]
 pub struct File {
     pub name: String,
     pub bytes: u64,
-    /// The names of its chunks; none: zeros.
+    /// The names of the file's chunks. `None` is a chunk of zeros.
     pub chunks: Vec<Option<String>>,
 }
 
 /// The connection to a vault.
 #[async_trait]
 pub trait Partner: Send + Sync {
-    /// Sends a request, unless the treaty or a policy forbids that for one of the subjects that it discloses.
+    /// Sends a request, unless the treaty or a policy forbids disclosing one of the subjects in `disclosed`.
     async fn ask(&self, request: VaultRequest, disclosed: &[Subject]) -> Result<VaultReply, VaultError>;
 }
 
-/// An object in one generation.
+/// Reads or writes one object in one generation.
 #[derive(Clone)]
 pub struct Session {
     pub partner: Arc<dyn Partner>,
@@ -108,14 +110,16 @@ impl Session {
     }
 }
 
-/// A request makes progress, and its timeout is fair, while the caller waits for a disk.
+/// Runs a request in its own task, so that it makes progress, and does not time out wrongly, while the caller
+/// waits for a disk.
 pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> tokio_util::task::AbortOnDropHandle<T> {
     tokio_util::task::AbortOnDropHandle::new(tokio::spawn(work))
 }
 
-/// The time is authenticated with the record, so the partner cannot pass an old backup off as a new one.
+/// Builds a record's name. The time is authenticated with the record, so the partner cannot pass an old
+/// backup off as a new one.
 fn record_name(at: Timestamp) -> String {
     format!("record {}", at.0)
 }

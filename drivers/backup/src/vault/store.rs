@@ -28,14 +28,15 @@ use crate::partner::store::HostedTarget;
 
 const CHECKSUM_BYTES: usize = 32;
 const NAME_BYTES_MAX: usize = 64;
-/// Files and directories count in whole blocks, so that many small ones cannot fill the disk within the quota.
+/// Block size for accounting. Files and directories count in whole blocks, so that many small ones cannot
+/// fill the disk within the quota.
 pub(crate) const BLOCK_BYTES: u64 = 4096;
-/// The server needs room for its own city.
+/// Free space reserved for the server's own city.
 const FREE_BYTES_MIN: u64 = 2 << 30;
-/// The clocks of two cities differ by less.
+/// Tolerated skew between the clocks of two cities.
 const CLOCKS_MS: u64 = 10 * 60 * 1000;
 
-/// What the partner's administrator allows, and the partner's time.
+/// The limits that the partner's administrator has set, and the partner's time.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     pub quota_bytes: u64,
@@ -87,7 +88,8 @@ impl Store {
             }
             VaultRequest::Commit(record) => {
                 let dir = self.dir(city, record.until, record.object);
-                // A piece from before a crash may be visible without being durable.
+                // Sync the directory, because a piece written before a crash may be visible without being
+                // durable.
                 sync_dir(&dir.join("pieces"))?;
                 let name = format!("{}-{}-{}", limits.now.0, record.at.0, record.pieces);
                 self.add(city, limits, record.until, &dir.join("backups").join(name), &[])?;
@@ -108,7 +110,7 @@ impl Store {
         }
     }
 
-    /// Stores a file durably, unless an intact one is there.
+    /// Stores a file durably, unless an intact copy already exists.
     fn add(
         &self,
         city: &Name,
@@ -120,7 +122,7 @@ impl Store {
         if until <= limits.now {
             return Err(refused("the retention of this backup has ended before it was complete"));
         }
-        // A generation lasts half as long again as the retention.
+        // A generation lasts 1.5 times the retention period.
         if until.since_ms(limits.now) > limits.keep_s_max * 1500 + CLOCKS_MS {
             return Err(refused(format!("it keeps backups for at most {} s", limits.keep_s_max)));
         }
@@ -244,7 +246,7 @@ fn write(path: &Path, new_dirs: &[&Path], bytes: &[u8]) -> io::Result<()> {
     })
 }
 
-/// None: the file is missing, or does not match its checksum.
+/// Returns `None` if the file is missing, or does not match its checksum.
 fn read(path: &Path) -> io::Result<Option<Bytes>> {
     let mut bytes = match fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

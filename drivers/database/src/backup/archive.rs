@@ -18,10 +18,11 @@ use crate::{
 };
 
 pub(super) const BACKLOG_POLL: Duration = Duration::from_secs(2);
-/// A file, because requests arrive in the gateway's process.
+/// Name of the file that requests archiving. A file is used because requests arrive in another process, the
+/// gateway.
 const REQUEST: &str = "archive";
 
-/// Has a primary on this node archive its log within [`BACKLOG_POLL`]. Fails if the node has no member.
+/// Makes a primary on this node archive its log within [`BACKLOG_POLL`]. Fails if the node has no member.
 pub(crate) fn request_archive(run: &Path, database: ResourceId) -> io::Result<()> {
     scp_host::file::write_private(running(run, database).join(REQUEST), "")
 }
@@ -35,7 +36,8 @@ async fn until_requested(site: &Site) {
     }
 }
 
-/// Returns when a member retains so much log for the archive that waiting for the next minute risks a gap.
+/// Waits until a member has so much unarchived log that waiting for the next minute risks a gap in the
+/// archive.
 pub(super) async fn until_backlog(engine: &dyn Engine) {
     loop {
         sleep(BACKLOG_POLL).await;
@@ -45,7 +47,7 @@ pub(super) async fn until_backlog(engine: &dyn Engine) {
     }
 }
 
-/// Stores a log at the holders, and returns its name there.
+/// Stores a log file on the servers that hold the backups, and returns its name there.
 pub(super) async fn store_log(
     vaults: &Vaults,
     site: &Site,
@@ -62,7 +64,8 @@ pub(super) async fn store_log(
     }
 }
 
-/// Up to the next step of 64 MiB or an eighth: each change is a Raft entry, and the next files have room.
+/// Rounds a size up in steps of 64 MiB or an eighth. Each change of the result costs a Raft entry, and the
+/// slack leaves space for the next files.
 fn rounded_mib(bytes: u64) -> u64 {
     let mib = bytes.div_ceil(1 << 20);
     mib.next_multiple_of((mib.next_power_of_two() / 8).max(64))
@@ -88,8 +91,8 @@ impl Keeping {
         }
     }
 
-    /// `start`: where the log ended at the first call. No full backup of this keeper is before that.
-    /// Returns the time of its checkpoint.
+    /// Archives the closed log files, and returns the time of the checkpoint. `start` is the log position at
+    /// the first call; no full backup by this task starts earlier.
     pub(super) async fn archive(&self, start: &mut Option<u64>) -> io::Result<Timestamp> {
         let (id, started_at) = (self.site.database, now());
         let ClosedLogs { logs, end } = self.engine.close_logs().await?;
@@ -103,7 +106,7 @@ impl Keeping {
         Self::put_everywhere(&holders, |place| self.put_name(place, &checkpoint)).await?;
         catalog.names.insert(checkpoint);
         self.engine.retain_logs_after(end).await?;
-        // Servers that may not have the backups count until they are rid of them.
+        // Servers that are not allowed to hold the backups still count until their copies are removed.
         let barred = self.vaults.barred(id).await?;
         let full = catalog.newest_full();
         let backup = Backup {

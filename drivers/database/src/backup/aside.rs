@@ -20,7 +20,7 @@ use crate::{engine::LeftOver, secrets::BackupKeys};
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 const HALF: &str = "half";
 
-/// Has it in a folder, whole or not at all.
+/// Copies the logs with diverged transactions into `dir`, atomically.
 pub(crate) fn put_by(dir: &Path, left: &LeftOver) -> io::Result<()> {
     make_dir(dir)?;
     for log in &left.logs {
@@ -33,7 +33,7 @@ pub(crate) fn put_by(dir: &Path, left: &LeftOver) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Whether something waits in a folder.
+/// Whether a folder has files waiting to be uploaded.
 pub(crate) fn is_waiting(dir: &Path) -> bool {
     !files(dir).is_empty()
 }
@@ -44,7 +44,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, String)> {
     files.filter(|(_, name)| name != HALF).collect()
 }
 
-/// Brings what is in a folder to the vaults that have a backup of the database.
+/// Uploads the files in a folder to the vaults that have a backup of the database.
 pub(crate) async fn bring(vaults: Vaults, id: ResourceId, keys: BackupKeys, dir: PathBuf) {
     while is_waiting(&dir) {
         if let Err(error) = try_to_bring(&vaults, id, keys, &dir).await {

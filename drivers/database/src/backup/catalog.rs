@@ -21,7 +21,7 @@ use scp_model::{
 use crate::engine::Log;
 
 pub(super) const HOUR_MS: u64 = 3600 * 1000;
-/// Clocks of servers differ by less.
+/// Tolerated skew between the clocks of servers.
 const CLOCKS_MS: u64 = 60 * 1000;
 pub(super) const CHECKPOINT: &str = "-logs";
 pub(super) const MARKER: &str = "-marker";
@@ -38,17 +38,17 @@ pub(super) fn number_of(name: &str) -> u64 {
     name.split('-').nth(2).and_then(|number| number.parse().ok()).unwrap_or_default()
 }
 
-/// Whether a file is empty, so that its name says all.
+/// Whether a file name denotes an empty file, whose name carries all its information.
 pub(super) fn is_empty(name: &str) -> bool {
     name.starts_with("done-") || name.starts_with("good-")
 }
 
-/// What the engine calls an archived log.
+/// The engine's name for an archived log.
 pub(super) fn file_of(name: &str) -> &str {
     name.splitn(4, '-').nth(3).unwrap_or_default()
 }
 
-/// The numbers that an archived log spans. PostgreSQL's timeline histories span none.
+/// The range of log positions that an archived log covers. `None` for PostgreSQL's timeline history files.
 fn span(log: &str) -> Option<(u64, u64)> {
     let from = match file_of(log).split_once('_') {
         Some((_, "history")) => return None,
@@ -58,20 +58,20 @@ fn span(log: &str) -> Option<(u64, u64)> {
     Some((from, number_of(log)))
 }
 
-/// The names that any of some servers store.
+/// The union of the backup file names stored on a set of servers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Catalog {
     pub(super) names: BTreeSet<String>,
 }
 
-/// How to restore a moment.
+/// The plan for restoring a point in time.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan<'a> {
     pub(super) full: &'a str,
     pub(super) logs: Vec<&'a str>,
     /// See [`Recovery`](super::source::Recovery).
     pub(super) complete_at: Option<u64>,
-    /// The answer if the engine finds that the logs end too early.
+    /// The error to return if the engine finds that the logs end too early.
     pub(super) otherwise: Refusal,
 }
 
@@ -84,14 +84,14 @@ pub(super) enum Refusal {
 }
 
 impl Catalog {
-    /// The files of one period. Diverged transactions stay listed after an upgrade.
+    /// Restricts the catalog to the files of one period. Diverged transactions stay listed after an upgrade.
     #[must_use]
     pub(super) fn within(mut self, period: Period) -> Self {
         self.names.retain(|name| period.contains(time_of(name)) || name.starts_with("aside-"));
         self
     }
 
-    /// The oldest first.
+    /// The names with this prefix, oldest first.
     fn of_kind(&self, prefix: &'static str) -> impl DoubleEndedIterator<Item = &str> {
         self.names.iter().map(String::as_str).filter(move |name| name.starts_with(prefix))
     }
@@ -104,7 +104,7 @@ impl Catalog {
         self.of_kind("done-").filter(|name| name.ends_with(MARKER))
     }
 
-    /// Complete full backups, each with the first moment that it can restore.
+    /// Complete full backups, each with the earliest time that it can restore.
     pub(super) fn fulls(&self) -> impl DoubleEndedIterator<Item = (&str, Timestamp)> {
         self.of_kind("full-").filter_map(|full| {
             let is_its_end = |name: &&str| number_of(name) == time_of(full).0 && file_of(name).is_empty();
@@ -125,7 +125,7 @@ impl Catalog {
         self.of_kind("good-").next_back().map(time_of).unwrap_or_default()
     }
 
-    /// What was set aside last, the oldest first. Each may have several files.
+    /// The latest diverged transactions, oldest first. Each set may have several files.
     pub(super) fn aside(&self) -> Vec<Aside> {
         let aside = |name| Aside { at: time_of(name), transactions: number_of(name) };
         let mut all: Vec<Aside> = self.of_kind("aside-").map(aside).collect();
@@ -137,7 +137,7 @@ impl Catalog {
         self.of_kind("aside-").filter(|name| time_of(name) == at).collect()
     }
 
-    /// The ranges of numbers that are archived without a gap, in order.
+    /// The ranges of log positions that are archived without a gap, in order.
     fn ranges(&self) -> Vec<(u64, u64)> {
         let spans: BTreeSet<(u64, u64)> = self.of_kind("log-").filter_map(span).collect();
         let mut ranges: Vec<(u64, u64)> = Vec::new();
@@ -150,19 +150,20 @@ impl Catalog {
         ranges
     }
 
-    /// Up to which number the log is archived without a gap after a full backup.
+    /// Returns the position up to which the log is archived without a gap after a full backup.
     pub(super) fn reach(&self, full: &str) -> u64 {
         reach(&self.ranges(), number_of(full))
     }
 
-    /// Up to when a full backup and the logs after it are known to have everything.
+    /// Returns the time up to which a full backup and its following logs are known to be complete.
     pub(super) fn complete_until(&self, full: &str) -> Timestamp {
         let reach = self.reach(full);
         let checkpoint = self.checkpoints().rfind(|name| number_of(name) <= reach);
         checkpoint.map(time_of).unwrap_or_default().max(time_of(full))
     }
 
-    /// Those of a member's logs that a restore may need and that are not archived. `start` stands in for a first full backup.
+    /// The member's log files that a restore may need and that are not archived. Until the first full backup,
+    /// `start` is used as its position.
     pub(super) fn unarchived<'a>(&self, logs: &'a [Log], start: u64) -> Vec<&'a Log> {
         let known: BTreeSet<&str> = self.of_kind("log-").map(file_of).collect();
         let oldest = self.fulls().next().map_or(start, |(full, _)| number_of(full));
@@ -172,40 +173,43 @@ impl Catalog {
         logs.iter().filter(|log| !known.contains(log.name.as_str()) && is_needed(log)).collect()
     }
 
-    /// Up to this number a primary has archived all the log that it had; 0 before the first time.
+    /// Returns the position up to which a primary has archived all of its log, or 0 before the first
+    /// checkpoint.
     pub(super) fn last_checkpoint(&self) -> u64 {
         self.checkpoints().next_back().map_or(0, number_of)
     }
 
-    /// Whether log between these numbers is missing. No restore needs log before the oldest full backup.
+    /// Whether the archive lacks log between these positions. Log before the oldest full backup does not
+    /// count, because no restore needs it.
     pub(super) fn has_gap(&self, from: u64, to: u64) -> bool {
         self.fulls().next().is_some_and(|(oldest, _)| reach(&self.ranges(), from.max(number_of(oldest))) < to)
     }
 
-    /// Those of a member's logs that have something that is missing below `end`.
+    /// The member's log files that would fill a gap in the archive before position `end`.
     pub(super) fn gap_fillers<'a>(&self, logs: &'a [Log], end: u64) -> Vec<&'a Log> {
         let Some((oldest, _)) = self.fulls().next() else { return Vec::new() };
         let ranges = self.ranges();
         logs.iter().filter(|log| reach(&ranges, log.from.max(number_of(oldest))) < log.to.min(end)).collect()
     }
 
-    /// The files that a restore may read. The others are empty.
+    /// The files that have contents, which a restore may read. All other files are empty.
     pub(super) fn with_content(&self) -> impl Iterator<Item = &str> {
         self.fulls().map(|(full, _)| full).chain(self.of_kind("log-")).chain(self.of_kind("aside-"))
     }
 
-    /// How to restore that moment, or the last one that was archived.
+    /// Plans a restore to the time `to`, or to the last archived moment.
     pub(super) fn plan(&self, to: Option<Timestamp>) -> Result<Plan<'_>, Refusal> {
         let plan = self.plan_from_full(to)?;
         let is_possible = match to {
-            // Without proof, a log that was archived later may still hold a later transaction.
+            // Even if no checkpoint proves the log complete, a log archived after `to` may hold a later
+            // transaction, which would prove it.
             Some(to) => plan.complete_at.is_some() || plan.logs.iter().any(|log| time_of(log) > to),
             None => matches!(plan.otherwise, Refusal::PastEnd { .. }),
         };
         if is_possible { Ok(plan) } else { Err(plan.otherwise) }
     }
 
-    /// The last full backup before that moment with its logs, however far they get.
+    /// Plans a restore from the last full backup before `to` and its logs, however far they reach.
     pub(super) fn plan_from_full(&self, to: Option<Timestamp>) -> Result<Plan<'_>, Refusal> {
         let fulls: Vec<(&str, Timestamp)> = self.fulls().collect();
         let (_, first) = *fulls.first().ok_or(Refusal::NoBackup)?;
@@ -214,7 +218,8 @@ impl Catalog {
         let (full, next) = (fulls[index].0, fulls.get(index + 1));
         let (reach, last) = (self.reach(full), self.complete_until(full));
         let checkpoints = self.checkpoints().map(|name| (time_of(name), number_of(name)));
-        // A full backup is a rough checkpoint too, and release 0.2 has no others.
+        // Count each full backup as an approximate checkpoint, because release 0.2 wrote no other
+        // checkpoints.
         let rough = |full: &str| (Timestamp(time_of(full).0.saturating_sub(CLOCKS_MS)), number_of(full));
         let proofs = checkpoints.chain(fulls.iter().map(|(full, _)| rough(full)));
         let (proofs, beyond): (Vec<_>, Vec<_>) = proofs.partition(|(_, number)| *number <= reach);
@@ -231,22 +236,25 @@ impl Catalog {
         Ok(Plan { full, logs: self.logs_between(number_of(full), limit), complete_at, otherwise })
     }
 
-    /// The logs that lead from one number to another, each once.
+    /// The log files that lead from position `start` to `end`, without duplicates.
     pub(super) fn logs_between(&self, start: u64, end: u64) -> Vec<&str> {
         let is_needed = |log: &&str| span(log).is_none_or(|(from, to)| to > start && from < end);
         let mut files = BTreeSet::new();
         self.of_kind("log-").filter(is_needed).filter(|log| files.insert(file_of(log))).collect()
     }
 
-    /// What no restore within the retention needs. The checkpoints of periods before `current` stay: each proves its end.
+    /// The files that no restore within the retention needs. The checkpoints of periods before `current`
+    /// stay, because each proves its period's end.
     pub(super) fn expired(&self, now: Timestamp, current: Period) -> BTreeSet<&str> {
         let mut expired = BTreeSet::new();
-        // To go back as far as promised, the last full backup before that is needed, and the logs since.
+        // To cover the whole retention period, keep the last full backup before its start, and all logs
+        // since.
         if let Some((base, _)) = self.fulls().rfind(|(_, done)| now.since_ms(*done) > BACKUP_RETENTION_MS) {
             let is_old = |name: &&str| time_of(name).plus_ms(CLOCKS_MS) < time_of(base);
             expired.extend(self.names.iter().map(String::as_str).filter(is_old));
         }
-        // One checkpoint an hour bounds what a restore fetches. The last one before a gap says where the gap starts.
+        // Keep one checkpoint per hour, which bounds how much log a restore fetches. Also keep the last
+        // checkpoint before a gap, which marks where the gap starts.
         let checkpoints: Vec<&str> =
             self.checkpoints().filter(|name| current.contains(time_of(name))).collect();
         let ranges = self.clone().within(current).ranges();

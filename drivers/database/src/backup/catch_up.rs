@@ -9,7 +9,7 @@ use super::{
 };
 use crate::engine::{Engine, Site, open_to_all};
 
-/// Gives the engine the first of these logs, and as many of the next as are archived.
+/// Supplies the engine with the first of these logs, and with as many of the following as are archived.
 pub(crate) async fn catch_up(
     vaults: &Vaults,
     site: &Site,
@@ -30,7 +30,7 @@ pub(crate) async fn catch_up(
     fs::remove_dir_all(dir).and(installed)
 }
 
-/// Returns whether a server has an intact copy.
+/// Fetches a log. Returns whether a server had an intact copy.
 async fn fetch(vaults: &Vaults, site: &Site, servers: &[Kept], log: &str, dir: &Path) -> io::Result<bool> {
     for server in servers {
         let is_it =

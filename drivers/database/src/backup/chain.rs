@@ -15,21 +15,23 @@ use super::{
     restore::text,
 };
 
-/// A day less than the retention, so that a chain is closed while the archive still has its files.
+/// How long a chain is extended. It is a day less than the retention, so that a chain is closed while the
+/// archive still has its files.
 const CONTINUED_FOR_MS: u64 = 6 * 24 * HOUR_MS;
-/// A restore stores a chain's log beside the data. So a chain also ends when its log exceeds this part of a member's disk.
+/// A chain also ends when its log exceeds this percentage of a member's disk, because a restore stores the
+/// log next to the data.
 const LOG_PERCENT_MAX: u64 = 10;
 
 /// Identifies a chain, and how far it reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainRange {
-    /// When its full backup started. It is the chain's id within its database.
+    /// When the chain's full backup started. This is the chain's id within its database.
     pub started_at: Timestamp,
-    /// The first moment that it restores.
+    /// The earliest time to which the chain can restore.
     pub from: Timestamp,
-    /// The last moment that it restores.
+    /// The latest time to which the chain can restore.
     pub until: Timestamp,
-    /// The end of its log, in the engine's numbers.
+    /// The log position at which the chain ends, in the engine's numbering.
     pub position: u64,
 }
 
@@ -37,7 +39,7 @@ pub struct ChainRange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainFile {
     pub name: String,
-    /// Of its plain text.
+    /// Size of the file's plain text.
     pub bytes: u64,
 }
 
@@ -49,10 +51,10 @@ pub struct Chain {
     pub files: Vec<ChainFile>,
 }
 
-/// Why a chain cannot restore a moment.
+/// Why a chain cannot restore a point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutOfRange {
-    /// None: it can restore no moment.
+    /// The nearest restorable time; `None` if the chain can restore none.
     pub nearest: Option<Timestamp>,
 }
 
@@ -68,12 +70,13 @@ impl fmt::Display for OutOfRange {
 impl std::error::Error for OutOfRange {}
 
 impl Chain {
-    /// False if it only proves that nothing was written since `sent`.
+    /// Whether the chain has log after `sent`. False if its only news is a checkpoint, which proves that
+    /// nothing was written since.
     pub fn has_new_log(&self, sent: ChainRange) -> bool {
         (self.range.started_at, self.range.position) != (sent.started_at, sent.position)
     }
 
-    /// Those of a chain's files that restore a moment, or its end.
+    /// Selects the chain's files that restore it to the time `to`, or to its end.
     pub fn select(files: &[ChainFile], to: Option<Timestamp>) -> Result<Vec<ChainFile>, OutOfRange> {
         let catalog = Catalog { names: files.iter().map(|it| it.name.clone()).collect() };
         let mut span = spans(&catalog, "").pop().ok_or(OutOfRange { nearest: None })?;
@@ -97,7 +100,7 @@ struct Span<'a> {
     range: ChainRange,
 }
 
-/// The longest chain of each full backup that has a checkpoint after it, the oldest first.
+/// Returns the longest chain for each full backup that is followed by a checkpoint, oldest first.
 fn spans<'a>(period: &'a Catalog, version: &'a str) -> Vec<Span<'a>> {
     let spans = period.fulls().filter_map(|(full, from)| {
         let archived = number_of(full)..=period.reach(full);
@@ -140,13 +143,13 @@ impl<'a> Span<'a> {
     }
 }
 
-/// The last moment that a chain of the current period restores.
+/// The latest time that a chain of the current period can restore.
 pub(super) fn end(all: &Catalog, spec: &Database) -> Option<Timestamp> {
     spans(&all.clone().within(spec.period()), "").last().map(|it| it.range.until)
 }
 
-/// The chains that add to `sent`, or else that cover the time from `at` on, the oldest first. None: the archive has no chain, or
-/// has less than was sent.
+/// Returns the chains that extend `sent`, or else that cover the time from `at` on, oldest first. Returns
+/// none if the archive has no chain, or has less than was sent.
 pub(super) fn to_send(
     all: &Catalog,
     spec: &Database,
@@ -177,7 +180,7 @@ pub(super) fn to_send(
             chains.push(span.chain(&size));
         }
         index = if span.range.until < newest.from {
-            // A gap or an upgrade has ended it.
+            // A gap in the log or an upgrade has ended this chain.
             covering(span.range.until) + 1
         } else if span.range != newest && (span.range.until < newest.until || span.is_long(spec, &size)) {
             found.len() - 1

@@ -25,7 +25,7 @@ use scp_model::{DiskId, ResourceId};
 use super::vault::HALF;
 use crate::added_disk;
 
-/// The node needs room for more important things.
+/// Free space that backups must leave for the node's other needs.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 
 #[derive(Clone, Copy)]
@@ -35,7 +35,7 @@ pub(super) struct Space {
 }
 
 impl Space {
-    /// Of the disk that a path is on, or would be created on.
+    /// The space of the disk that a path is on, or would be created on.
     pub(super) fn of(path: &Path) -> io::Result<Self> {
         let disk = rustix::fs::statvfs(path.ancestors().find(|dir| dir.exists()).unwrap_or(path))?;
         Ok(Self { free_bytes: disk.f_bavail * disk.f_frsize, size_bytes: disk.f_blocks * disk.f_frsize })
@@ -58,7 +58,8 @@ impl BackupFolders {
         Self { vault: vault.to_owned(), name: name.to_string() }
     }
 
-    /// Lets backups go to added disks. Release 0.3 does not find them there, so this waits until no server can return to it.
+    /// Allows backups on added disks. Release 0.3 does not find them there, so this waits until no server can
+    /// be rolled back to that release.
     pub fn allow_added_disks(vault: &Path) -> io::Result<()> {
         let marker = spill_marker(vault);
         if marker.exists() {
@@ -92,7 +93,8 @@ impl BackupFolders {
         self.vault.join(format!("{}.{disk}", self.name))
     }
 
-    /// Reads only the system disk, so a hung disk delays only the databases that have files there.
+    /// Lists the backup directories on added disks. Reads only the system disk, so a hung disk delays only
+    /// the databases that have files there.
     pub(super) fn on_added(&self) -> Vec<PathBuf> {
         let used = self.disk_ids().into_iter().filter(|disk| self.marker(*disk).exists());
         used.map(|disk| self.copies(disk).join(self.name_on_added())).collect()
@@ -112,7 +114,8 @@ impl BackupFolders {
         self.all().into_iter().map(|dir| dir.join(file)).filter(|path| path.exists()).collect()
     }
 
-    /// Creates and returns the directory on an added disk for new files of that size. None: they go to the system disk.
+    /// Creates and returns the directory on an added disk for new files of this size, or `None` if they go to
+    /// the system disk.
     pub(super) fn choose(&self, bytes: u64) -> io::Result<Option<PathBuf>> {
         self.choose_by(bytes, Space::of)
     }
@@ -134,7 +137,7 @@ impl BackupFolders {
         let best = present.filter_map(|disk| Some((space(&self.copies(disk)).ok()?.free_bytes, disk))).max();
         let Some((_, disk)) = best.filter(|(free, _)| *free > system.free_bytes) else { return Ok(None) };
         let dir = self.copies(disk).join(self.name_on_added());
-        // Without its parents, which exist only while the disk is mounted.
+        // Do not create the parents, which exist only while the disk is mounted.
         match fs::DirBuilder::new().mode(0o700).create(&dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => created.and_then(|()| sync_dir(&self.copies(disk)))?,
@@ -147,7 +150,8 @@ impl BackupFolders {
         Ok(Some(dir))
     }
 
-    /// Moves the files of a leaving disk to the other disks, and then stops using its directory.
+    /// Moves the files from a disk that is being removed to the other disks, and then stops using its
+    /// directory.
     fn evacuate(&self, disk: DiskId, space: impl Fn(&Path) -> io::Result<Space> + Copy) -> io::Result<()> {
         let dir = self.copies(disk).join(self.name_on_added());
         let complete = || {
@@ -178,7 +182,8 @@ impl BackupFolders {
             sync_dir(&to)?;
             unless_lost(fs::remove_file(&from))?;
         }
-        // An upload that began earlier must not be acknowledged afterwards.
+        // Delete partial uploads, so that an upload in progress fails instead of being acknowledged on this
+        // disk.
         let uploads = unless_lost(names(&dir))?.unwrap_or_default();
         for name in uploads.iter().filter(|name| name.ends_with(HALF)) {
             unless_lost(fs::remove_file(dir.join(name)))?;
@@ -223,7 +228,8 @@ fn leaving_marker(vault: &Path, disk: DiskId) -> PathBuf {
     vault.join(format!("{disk}.leaving"))
 }
 
-/// None: the file is gone, or its disk has failed. That must not prevent the removal of the disk.
+/// Returns `None` if the file is gone or its disk has failed, so that such errors do not prevent removing the
+/// disk.
 fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error)
@@ -243,7 +249,7 @@ pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
     let (markers, suffix) = (names(vault)?, format!(".{disk}"));
     let mut databases = markers.iter().filter_map(|it| it.strip_suffix(&suffix)?.parse::<ResourceId>().ok());
     let moved = databases.try_for_each(|id| BackupFolders::new(vault, id).evacuate(disk, Space::of));
-    // The administrator may keep the disk after all.
+    // On failure, unmark the disk as leaving, because the administrator may decide to keep it.
     moved.inspect_err(|_| drop(fs::remove_file(leaving_marker(vault, disk))))
 }
 

@@ -25,24 +25,24 @@ use tokio::{
 use super::{Rehearsal, Vaults, catalog::Catalog, remote::Kept};
 use crate::engine::{Engine, Site};
 
-/// More than that is not lost with all members of a database.
+/// Interval between log archives, which bounds the data lost if all members of a database are lost.
 pub(super) const INTERVAL: Duration = Duration::from_secs(60);
-/// After a failure, which passes as a rule.
+/// Retry delay after a failure, which is usually transient.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// An archive that is this far behind is stuck, though nothing has failed.
+/// If the archive is this far behind, it counts as stuck even though no error has occurred.
 const LATE_AFTER_MS: u64 = 10 * 60 * 1000;
 
-/// What of a database's order matters here.
+/// The part of a database's desired state that backups depend on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BackupSpec {
-    /// Where its members are, and which of them is the primary.
+    /// The members' nodes, each with whether it is the primary.
     pub(crate) members: BTreeMap<NodeId, bool>,
-    /// The last full backup is to be younger.
+    /// The last full backup must be newer than this time.
     pub(crate) full_after: Timestamp,
     pub(crate) rehearsal: Option<Rehearsal>,
 }
 
-/// Goes on until it is dropped.
+/// The backup task of a primary. It runs until it is dropped.
 pub(crate) struct Keeper {
     keeping: Arc<Keeping>,
     task: AbortHandle,
@@ -54,25 +54,26 @@ impl Drop for Keeper {
     }
 }
 
-/// What the loops share.
+/// State shared by the backup loops.
 pub(super) struct Keeping {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) kind: database::Engine,
     pub(super) site: Site,
     pub(super) vaults: Vaults,
     pub(super) wanted: watch::Sender<BackupSpec>,
-    /// None before logs were archived for the first time.
+    /// `None` until logs have been archived for the first time.
     pub(super) archived: watch::Sender<Option<Arc<Archived>>>,
     pub(super) report: watch::Sender<Report>,
-    /// Has logs archived, and the catalog published, before it is time.
+    /// Triggers archiving the logs and publishing the catalog ahead of schedule.
     pub(super) archive_now: Notify,
-    /// Held while a new file goes to all holders, so that the sync does not send it there a second time meanwhile.
+    /// Held while a new file is uploaded to all backup servers, so that the periodic sync does not upload it
+    /// a second time.
     pub(super) uploads: Mutex<()>,
 }
 
 pub(super) struct Archived {
     pub(super) catalog: Catalog,
-    /// All logs up to this number that the member still had are archived.
+    /// All log files up to this position that the member still had are archived.
     pub(super) end: u64,
 }
 
@@ -102,7 +103,8 @@ impl Keeper {
         let keeping = Arc::new(Keeping::new(engine, kind, site, vaults, wanted));
         let shared = keeping.clone();
         let task = tokio::spawn(async move {
-            // A clock that is behind the former primary's would put files into the former period.
+            // Wait until the period has started: if this clock is behind the former primary's, new files
+            // would be dated in the previous period.
             tokio::time::sleep(Duration::from_millis(shared.site.period.since.since_ms(now()))).await;
             tokio::join!(
                 shared.run_archive(),
@@ -114,7 +116,8 @@ impl Keeper {
         Self { keeping, task: task.abort_handle() }
     }
 
-    /// Archives all the log of an engine that takes no writes. Returns the time of the last file, up to which all can be restored.
+    /// Archives the remaining log of an engine that accepts no more writes. Returns the time of the last
+    /// file, up to which everything can be restored.
     pub(crate) async fn complete(
         engine: Arc<dyn Engine>,
         kind: database::Engine,
@@ -124,7 +127,8 @@ impl Keeper {
     ) -> io::Result<Timestamp> {
         let keeping = Keeping::new(engine, kind, site, vaults, wanted);
         keeping.archive(&mut None).await?;
-        // A round names its logs later than its checkpoint. The second one has no logs.
+        // Archive again: a round dates its log files later than its checkpoint, and this second round has no
+        // logs, so its checkpoint comes last.
         let until = keeping.archive(&mut None).await?;
         let archived = keeping.archived.borrow().clone().expect("a round publishes its catalog");
         let catalog = archived.catalog.clone().within(Period { until: Some(until), ..keeping.site.period });
@@ -145,7 +149,7 @@ impl Keeper {
         }
     }
 
-    /// How far backups are, and why they are not further.
+    /// Returns the state of the backups, and the reason if they are behind.
     pub(crate) fn done(&self) -> (Backup, Option<String>) {
         let report = self.keeping.report.borrow();
         let is_late = report.backup.full_at.0 > 0 && now().since_ms(report.backup.until) > LATE_AFTER_MS;
@@ -182,7 +186,7 @@ impl Keeping {
         }
     }
 
-    /// The holders that answer, with what they store.
+    /// Returns the holders that respond, with the files that they store.
     pub(super) async fn holders(&self) -> io::Result<Vec<Kept>> {
         let members = self.wanted.borrow().members.clone();
         self.vaults.kept(self.site.database, &members).await
@@ -195,7 +199,8 @@ impl Keeping {
             .await
     }
 
-    /// Stores a new file at every holder that takes it. One suffices: the sync supplies the others, or reports why it cannot.
+    /// Stores a new file on every backup server that accepts it. One success is enough: the periodic sync
+    /// copies it to the others, or reports why it cannot.
     pub(super) async fn put_everywhere<F: Future<Output = io::Result<()>>>(
         holders: &[Kept],
         put: impl Fn(NodeAddress) -> F,
@@ -204,7 +209,7 @@ impl Keeping {
         outcomes.into_iter().reduce(Result::or).unwrap_or_else(|| Err(io::Error::other("no server is up")))
     }
 
-    /// Stores an empty file at the holders, and has it published.
+    /// Stores an empty file on the holders, and triggers its publication.
     pub(super) async fn record(&self, name: &str) -> io::Result<()> {
         let _uploading = self.uploads.lock().await;
         Self::put_everywhere(&self.holders().await?, |place| self.put_name(place, name)).await?;

@@ -28,18 +28,19 @@ use super::{
 };
 use crate::secrets::{BackupKeys, Secrets};
 
-/// Covers a failover, and the checkpoint with which a full backup starts.
+/// Time without progress after which the archive counts as stalled. It covers a failover, and the checkpoint
+/// with which a full backup starts.
 const ARCHIVE_STALLED_AFTER: Duration = Duration::from_secs(300);
 const READ_STALLED_AFTER: Duration = Duration::from_secs(60);
 const POLL: Backoff = Backoff::from_millis(500, 4_000);
 const CHUNK_BYTES: usize = 256 << 10;
-/// Decryption overlaps with the consumer's work.
+/// Number of chunks read ahead, so that decryption overlaps with the consumer's work.
 const CHUNKS_AHEAD: usize = 2;
 
 #[derive(Clone, Default)]
 struct Stored {
     bytes: u64,
-    /// Those whose copy has that size. A shorter copy is truncated.
+    /// The servers whose copy has the full size. A shorter copy is truncated.
     holders: Vec<NodeAddress>,
 }
 
@@ -75,17 +76,19 @@ impl ArchiveListing {
         self.catalog.names = self.files.keys().filter(|name| !name.ends_with(HALF)).cloned().collect();
     }
 
-    /// The last moment that can be restored. None: there is no full backup since the creation, upgrade or restore.
+    /// The latest time that can be restored, or `None` if there is no full backup since the creation, upgrade
+    /// or restore.
     pub fn until(&self, spec: &Database) -> Option<Timestamp> {
         chain::end(&self.catalog, spec)
     }
 
-    /// Has the primary archive its log now, and returns when a chain ends at `at` or later. Waits for a first full backup or a
-    /// backlog for as long as it makes progress.
+    /// Makes the primary archive its log now, and returns when a chain ends at `at` or later. Waits for a
+    /// first full backup or a backlog for as long as it makes progress.
     pub async fn await_moment(&mut self, spec: &Database, at: Timestamp) -> io::Result<()> {
         let (mut furthest, mut progressed_at, mut polls) = ((0_u64, Timestamp(0)), Instant::now(), 0_u32);
         while self.until(spec) < Some(at) {
-            // High-water marks, so that a full backup which keeps failing is no progress.
+            // Compare with high-water marks, so that a full backup that keeps failing and restarting does not
+            // count as progress.
             let mut reached = (furthest.0.max(self.uploaded_bytes()), furthest.1);
             if self.last_checkpoint_at() < at {
                 reached.1 = reached.1.max(self.catalog.last_log_at());
@@ -107,7 +110,7 @@ impl ArchiveListing {
         self.catalog.checkpoints().next_back().map(time_of).unwrap_or_default()
     }
 
-    /// Of the newest full backup that is being written.
+    /// Bytes uploaded so far of the newest unfinished full backup.
     fn uploaded_bytes(&self) -> u64 {
         let newest = self.files.iter().rfind(|(name, _)| name.starts_with("full-"));
         newest.filter(|(name, _)| name.ends_with(HALF)).map_or(0, |(_, stored)| stored.bytes)
@@ -142,7 +145,7 @@ impl ArchiveListing {
     /// The authenticated plain text of a file from `offset` on. If one copy fails, the stream continues from another. The bytes
     /// before `offset` are read too, and discarded. Must be called within a runtime.
     pub fn read(&self, file: &str, offset: u64) -> BoxStream<'static, io::Result<Bytes>> {
-        // A checkpoint expires within a minute.
+        // Do not download an empty file: it may be a checkpoint, which can expire within a minute.
         if catalog::is_empty(file) {
             return stream::empty().boxed();
         }

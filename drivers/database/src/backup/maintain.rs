@@ -14,12 +14,14 @@ use super::{
 use crate::engine::whole;
 
 const FULL_EVERY_MS: u64 = 24 * HOUR_MS;
-/// A full backup that keeps failing must not keep the primary busy.
+/// Backoff for full backups, so that one that keeps failing does not keep the primary busy.
 const RETRY: Backoff = Backoff { first: RETRY_AFTER, longest: Duration::from_secs(15 * 60) };
-/// Transactions that wait for a replica, or a server that restarts, are no reason to back off.
+/// Number of retries before the backoff starts. Transactions that wait for a replica, or a server that
+/// restarts, are no reason to back off.
 const QUICK_RETRIES: u32 = 6;
 
-/// When all servers were last asked what they store, and who the holders were then.
+/// The time when all servers were last queried for their backup files, and which servers held the backups
+/// then.
 #[derive(Default)]
 struct Survey {
     at: Timestamp,
@@ -34,7 +36,7 @@ struct Transfer<'a> {
     to: NodeAddress,
 }
 
-/// What gives each holder every file that has not expired. The newest go first, as they matter most.
+/// The transfers that give each holder every unexpired file. The newest go first, as they matter most.
 fn transfers<'a>(holders: &'a [Kept], others: &'a [Kept], expired: &BTreeSet<&str>) -> Vec<Transfer<'a>> {
     let mut transfers = Vec::new();
     for holder in holders {
@@ -70,7 +72,8 @@ impl Keeping {
 
     async fn maintain(&self, end: u64, survey: &mut Survey) -> io::Result<()> {
         let context = |what: &str, error: io::Error| io::Error::other(format!("{what}: {error}"));
-        // A holder that takes nothing is no reason to do without a full backup on the other.
+        // Continue after a sync error: a server that rejects files must not prevent a full backup on the
+        // other server.
         let mut synced = self.sync(survey).await;
         let holders = self.holders().await?;
         let (catalog, full_after) =
@@ -84,14 +87,15 @@ impl Keeping {
             self.full(&holders).await.map_err(|error| context("a full backup failed", error))?;
             synced = self.sync(survey).await;
         }
-        // Without a replica its commit would only wait.
+        // Skip the marker without a replica, because its commit would block.
         if (is_due || is_marker_due(&catalog)) && self.engine.is_ready_for_commits().await? {
             self.mark().await.map_err(|error| context("no marker for test restores was written", error))?;
         }
         synced.map_err(|error| context("some files are on one server only", error))
     }
 
-    /// Gives all holders the union of what any server stores, and then removes what has expired or is where it may not be.
+    /// Copies the union of all stored files to every holder, then removes files that have expired or are on a
+    /// server that may not hold them.
     async fn sync(&self, survey: &mut Survey) -> io::Result<()> {
         let id = self.site.database;
         let uploading = self.uploads.lock().await;
@@ -103,7 +107,8 @@ impl Keeping {
         let is_survey_due = survey.holders != nodes || now().since_ms(survey.at) >= HOUR_MS;
         if is_survey_due {
             self.announce_size(&holders).await;
-            // Former holders may have what was written while these were away.
+            // Query all servers: former backup servers may have files that were written while the current
+            // ones were down.
             let is_listed = |kept: &Kept| holders.iter().chain(&barred).any(|it| it.place == kept.place);
             others.extend(self.vaults.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
         }
@@ -118,7 +123,7 @@ impl Keeping {
                 outcome = Err(error);
             }
         }
-        // Also after a failure: the holder may be full.
+        // Remove files even if a copy failed, because the cause may be a full disk.
         for kept in holders.iter().chain(&others) {
             let is_evicted = outcome.is_ok() && barred.iter().any(|it| it.place == kept.place);
             for name in kept.names.iter().filter(|name| is_evicted || expired.contains(name.as_str())) {
@@ -136,7 +141,7 @@ impl Keeping {
         Ok(())
     }
 
-    /// A holder chooses a file's disk before it knows the file's size.
+    /// Announces the expected size to the holders, which choose a file's disk before they know its size.
     async fn announce_size(&self, holders: &[Kept]) {
         let bytes = used_bytes(&self.site).unwrap_or(0);
         for holder in holders {
@@ -170,12 +175,13 @@ impl Keeping {
         Ok(())
     }
 
-    /// Writes a marker that is valid at one moment only, so that a restore which stops too early or too late finds another.
+    /// Writes a marker value that is valid at one moment only, so that a test restore that stops too early or
+    /// too late finds a different value.
     async fn mark(&self) -> io::Result<()> {
         const OVERWRITTEN: u32 = 1;
         let value = rand::random_range(OVERWRITTEN + 1..i32::MAX.cast_unsigned());
         self.engine.write_marker(value).await?;
-        // MariaDB restores to whole seconds.
+        // Round up to a whole second, because MariaDB restores only to whole seconds.
         let moment = Timestamp((now().0 / 1000 + 1) * 1000);
         sleep(Duration::from_millis(moment.since_ms(now()) + 10)).await;
         self.engine.write_marker(OVERWRITTEN).await?;
@@ -183,7 +189,7 @@ impl Keeping {
     }
 }
 
-/// One after each full backup, and one an hour.
+/// A marker is due after each full backup, and once an hour.
 fn is_marker_due(catalog: &Catalog) -> bool {
     let last = catalog.markers().next_back().map(time_of).unwrap_or_default();
     now().since_ms(last) >= HOUR_MS || catalog.fulls().next_back().is_some_and(|(_, done)| last < done)

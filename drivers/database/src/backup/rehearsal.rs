@@ -13,7 +13,7 @@ use super::{
 };
 use crate::version::Programs;
 
-/// After a gap in the log, a full backup comes first.
+/// Time allowed for archiving. After a gap in the log, a full backup comes first.
 const ARCHIVED_WITHIN: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Keeping {
 
     async fn rehearse(&self, rehearsal: Rehearsal) -> io::Result<()> {
         crate::conversion::check_space(&self.site)?;
-        // It has to include a table that was created a moment ago.
+        // Archive first, because the rehearsal must include a table that was created a moment ago.
         let (requested_at, mut report) = (now(), self.report.subscribe());
         self.report.send_modify(|report| report.archive_error = None);
         self.archive_now.notify_one();
@@ -55,7 +55,7 @@ impl Keeping {
         }
         let vaults = super::Vaults { is_paced: false, ..self.vaults.clone() };
         let (engine, site, purpose) = (self.kind, self.site.clone(), Purpose::Rehearsal(rehearsal));
-        // It cleans up, whatever becomes of the member here.
+        // Run it as its own task, so that it cleans up whatever happens to the local member.
         tokio::spawn(Trial { vaults, engine, site, purpose }.run()).await?
     }
 }

@@ -25,19 +25,19 @@ use crate::paced::Paced;
 use crate::reach::{Stream, Way};
 use crate::secrets::BackupKeys;
 
-/// So many servers keep each backup.
+/// Number of servers that store each backup.
 const HOLDERS: usize = 2;
 /// A server that takes longer to list its files counts as down.
 const LISTED_WITHIN: Duration = Duration::from_secs(30);
-/// For requests whose failure only delays something.
+/// Timeout for optional requests, whose failure only causes a delay.
 const HINTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// Who may keep backups.
+/// The nodes that may store backups.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct BackupNodes {
     /// All nodes that are up.
     pub(crate) up: Vec<NodeAddress>,
-    /// Those that may not have a database's.
+    /// For each database, the nodes that may not store its backups.
     pub(crate) barred: BTreeMap<ResourceId, BTreeSet<NodeId>>,
 }
 
@@ -50,29 +50,30 @@ impl BackupNodes {
 #[derive(Clone)]
 pub(crate) struct Vaults {
     pub(crate) way: Way,
-    /// That of this node.
+    /// This node's vault.
     pub(crate) vault: PathBuf,
     pub(crate) nodes: watch::Receiver<Arc<BackupNodes>>,
-    /// Held while a backup is restored on trial here.
+    /// Held while a test restore runs on this node.
     pub(crate) trials: Arc<Mutex<()>>,
     /// Whether the files that are read count towards the background budget.
     pub(crate) is_paced: bool,
 }
 
-/// Names that a node keeps of a database, and where that is.
+/// The names of the files that a node stores for a database, with the node's address.
 #[derive(Debug, Clone)]
 pub(super) struct Kept {
     pub(super) place: NodeAddress,
     pub(super) names: BTreeSet<String>,
 }
 
-/// What any of those servers stores.
+/// The union of what these servers store.
 pub(super) fn union<'a>(servers: impl IntoIterator<Item = &'a Kept>) -> Catalog {
     Catalog { names: servers.into_iter().flat_map(|server| server.names.iter().cloned()).collect() }
 }
 
 impl Vaults {
-    /// Who keeps the backups: servers without a member first, as what befalls a member's server befalls its disk.
+    /// Chooses the holders of the backups. Servers without a member come first, because a failure of a
+    /// member's server also affects its disk.
     fn holders(&self, id: ResourceId, members: &BTreeMap<NodeId, bool>) -> Vec<NodeAddress> {
         let known = self.nodes.borrow().clone();
         let mut nodes = known.up.clone();
@@ -80,7 +81,7 @@ impl Vaults {
         nodes.sort_by_key(|place| {
             let draw =
                 Sha256::new().chain_update(id.to_string()).chain_update(place.node.to_string()).finalize();
-            // With one server alone it keeps them itself: they help against mistakes.
+            // A lone server stores the backups itself: they still protect against mistakes.
             let role = members.get(&place.node).map_or(0, |is_primary| 1 + u8::from(*is_primary));
             (role, draw)
         });
@@ -105,7 +106,7 @@ impl Vaults {
             self.ask(place, id, &[request]).await?.read_to_string(&mut text).await
         })
         .await??;
-        // The empty line at the end says that this was all.
+        // The empty line at the end marks the list as complete.
         let list = text.strip_suffix("\n\n").or_else(|| text.strip_suffix('\n').filter(|it| it.is_empty()));
         let list = list.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         Ok(list.lines().map(str::to_owned).collect())
@@ -129,7 +130,8 @@ impl Vaults {
         (place, files.collect())
     }
 
-    /// Has the primary archive its log now, on whichever node it is. If the request is lost, it does so within a minute.
+    /// Makes the primary archive its log now, on whichever node it is. If the request is lost, it does so
+    /// within a minute.
     pub(super) async fn request_archive(&self, id: ResourceId) {
         let _ = request_archive(&self.way.run, id);
         let (mut others, request) = (self.nodes.borrow().up.clone(), format!("archive {id}"));
@@ -139,13 +141,13 @@ impl Vaults {
                 .await;
     }
 
-    /// Has a holder choose a disk for files of that size. Release 0.3 refuses the request.
+    /// Makes a holder choose a disk for files of that size. Release 0.3 refuses the request.
     pub(super) async fn announce_size(&self, place: NodeAddress, id: ResourceId, bytes: u64) {
         let bytes = bytes.to_string();
         let _ = timeout(HINTED_WITHIN, self.ask(place, id, &["expect", bytes.as_str()])).await;
     }
 
-    /// The most that one of these holders stores. Those of release 0.2 do not say.
+    /// The largest size that one of these holders stores. Holders of release 0.2 do not report it.
     pub(super) async fn size_bytes(&self, id: ResourceId, holders: &[Kept]) -> u64 {
         let mut most = 0;
         for holder in holders {
@@ -158,7 +160,7 @@ impl Vaults {
         most
     }
 
-    /// What those keep who are to; an error if none of them answers.
+    /// Lists the backups on the designated holders; fails if none of them responds.
     pub(super) async fn kept(
         &self,
         id: ResourceId,
@@ -177,7 +179,7 @@ impl Vaults {
         }
     }
 
-    /// What those still keep who may not have it any more.
+    /// Lists the backups that remain on nodes that may no longer store them.
     pub(super) async fn barred(&self, id: ResourceId) -> io::Result<Vec<Kept>> {
         let nodes = self.nodes.borrow().clone();
         let mut kept = Vec::new();
@@ -188,7 +190,7 @@ impl Vaults {
         Ok(kept)
     }
 
-    /// What any node keeps.
+    /// Lists the backups on all nodes.
     pub(super) async fn found(&self, id: ResourceId) -> Vec<Kept> {
         let nodes = self.nodes.borrow().clone();
         let mut found = Vec::new();
@@ -215,7 +217,7 @@ impl Vaults {
         is_kept(to, sent.map(drop)).await
     }
 
-    /// Keeps a file, compressed.
+    /// Stores a file, compressed.
     pub(super) async fn put_log(
         &self,
         place: NodeAddress,
@@ -228,7 +230,8 @@ impl Vaults {
         zstd.args(["-qc", "--"]).arg(path).stdout(Stdio::piped()).stdin(Stdio::null()).kill_on_drop(true);
         let mut zstd = zstd.spawn()?;
         let mut from = zstd.stdout.take().ok_or_else(|| io::Error::other("zstd writes nothing"))?;
-        // `ended` is polled only after the output. If the upload fails, the closed pipe ends zstd.
+        // Wait for zstd in a separate task, because `ended` is polled only after its output. If the upload
+        // fails, the closed pipe ends zstd.
         let exit = tokio::spawn(program::wait(zstd, Limit::PROGRESS));
         let ended = async {
             if exit.await??.status.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) }
@@ -252,7 +255,7 @@ impl Vaults {
         sealed::open_with_any(&secrets, name, &mut from, to).await
     }
 
-    /// Has another node keep it, too.
+    /// Copies a backup file from one node to another.
     pub(super) async fn repeat(
         &self,
         id: ResourceId,

@@ -22,10 +22,11 @@ use crate::{
     secrets::BackupKeys,
 };
 
-/// The next log is archived sooner, unless something is wrong.
+/// Time within which the next log is archived, unless something is wrong.
 const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
 
-/// The engine has that database's passwords, and gives itself the new one. `logs` is a directory that it sees as `/data/restore`.
+/// Restores from a backup. The engine starts with the source database's passwords, and sets the new one
+/// itself. `logs` is a directory that it sees as `/data/restore`.
 pub(crate) async fn restore(
     vaults: &Vaults,
     from: &Restore,
@@ -53,18 +54,21 @@ pub(crate) async fn restore(
     if from.aside.is_some() && aside.is_empty() {
         return Err(io::Error::other("what was set aside then is on no server that is up"));
     }
-    // The member tries again every second, and the same files would end too early again.
+    // Remember a failed attempt: the member retries every second, and the same log files would end too early
+    // again.
     let (note, attempt) =
         (logs.with_extension("refused"), format!("{full} {} {complete_at:?}", archived.len()));
     if fs::read_to_string(&note).is_ok_and(|failed| failed == attempt) {
         return Err(refused(from, &catalog, otherwise));
     }
-    // If `scpd` restarted during a restore, that attempt's engine still runs, and would answer for the new one.
+    // Stop any running engine: if `scpd` restarted during a restore, that attempt's engine still runs, and
+    // would answer in place of the new one.
     engine.stop().await?;
     let _ = fs::remove_dir_all(logs);
     sources.unpack(full, engine).await.map_err(|error| with_remedy(from, error))?;
     fs::create_dir(logs)?;
-    // A later primary may have the beginning of a file that was set aside as a whole: that one is the last to be written.
+    // A later primary may have archived only the beginning of a file that was saved whole with the diverged
+    // transactions, so those files are written last.
     for name in archived.iter().chain(&aside) {
         sources.fetch(name, logs).await.map_err(|error| with_remedy(from, error))?;
     }
@@ -108,12 +112,14 @@ fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
     ))
 }
 
-/// After large statements the archive can be many minutes behind. A restore waits for as long as logs arrive.
+/// Whether to wait for the log up to `to`. After large statements the archive can be many minutes behind, so
+/// a restore waits as long as logs keep arriving.
 fn may_yet_be_archived(to: Timestamp, catalog: &Catalog, now: Timestamp) -> bool {
     now.since_ms(to.max(catalog.last_log_at())) < ARCHIVED_WITHIN_MS
 }
 
-/// The logs to apply need room beside the data. The engines' tools report a full disk in the system's words.
+/// Adds a remedy to a disk-full error, because the logs to apply need space next to the data. The engines'
+/// tools report a full disk with the system's error text.
 fn with_remedy(from: &Restore, error: io::Error) -> io::Error {
     if !error.to_string().contains("No space left on device") {
         return error;
@@ -171,12 +177,12 @@ impl Sources<'_> {
             let far = whole(far.into_std()?)?;
             let opened = async move {
                 let opened = self.vaults.get(server.place, self.from.of, self.keys, name, &mut near).await;
-                // Without its end the engine would wait for more.
+                // Close this end, or the engine would wait for more data.
                 drop(near);
                 opened
             };
             match tokio::join!(engine.unpack(far), opened) {
-                // The engine stopped reading, and knows why.
+                // A broken pipe only means that the engine stopped reading, so return the engine's error.
                 (Err(cause), Err(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(cause),
                 (unpacked, opened) => opened.and(unpacked),
             }

@@ -29,13 +29,14 @@ fn broken() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, DAMAGED)
 }
 
-/// The length of the next piece, and whether it is the last; of more than there can be, an error.
+/// Decodes the length of the next encrypted piece, and whether it is the last. Fails if the length exceeds
+/// the maximum.
 pub(super) fn piece(length: u32) -> io::Result<(usize, bool)> {
     let bytes = (length & !LAST) as usize;
     if bytes > PIECE_BYTES + TAG_BYTES { Err(broken()) } else { Ok((bytes, length & LAST != 0)) }
 }
 
-/// The size of the plain text of an intact file of that size.
+/// Returns the plain text size of an intact encrypted file of `sealed_bytes`.
 pub(super) fn plain_bytes(sealed_bytes: u64) -> u64 {
     let pieces_bytes = sealed_bytes.saturating_sub(NONCE_BYTES as u64);
     pieces_bytes.saturating_sub(pieces_bytes.div_ceil(STRIDE) * (LENGTH_BYTES + TAG_BYTES as u64))
@@ -54,13 +55,13 @@ pub(super) fn is_truncated(path: &Path) -> io::Result<bool> {
     Ok(!piece(u32::from_be_bytes(length)).is_ok_and(ends_here))
 }
 
-/// Reads as much as there is, up to a whole piece.
+/// Reads until the piece is full or the input ends.
 async fn fill(from: &mut (impl AsyncRead + Unpin), piece: &mut Vec<u8>) -> io::Result<()> {
     piece.clear();
     from.take(PIECE_BYTES as u64).read_to_end(piece).await.map(drop)
 }
 
-/// Passes everything on, sealed. `ended` is asked at the end whether that was all.
+/// Encrypts and forwards all data. At the end of the input, `ended` reports whether the data was complete.
 pub async fn seal(
     secret: &Digest,
     name: &str,
@@ -92,7 +93,7 @@ pub async fn seal(
     }
 }
 
-/// Passes on what was sealed under that name.
+/// Decrypts a file that was sealed under this name, and writes the plain text.
 pub async fn open(
     secret: &Digest,
     name: &str,
@@ -102,7 +103,7 @@ pub async fn open(
     open_with_any(&[*secret], name, from, to).await
 }
 
-/// The same with whichever secret opens the first piece.
+/// Decrypts a file with whichever of the secrets opens its first piece.
 pub(crate) async fn open_with_any(
     secrets: &[Digest],
     name: &str,

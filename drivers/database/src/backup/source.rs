@@ -7,7 +7,8 @@ use scp_model::Timestamp;
 
 use crate::engine::{Log, Site};
 
-/// A member retains up to a quarter of its disk for the archive. A quarter of that is a backlog.
+/// Size of retained log that counts as a backlog: a quarter of the maximum, which is a quarter of the
+/// member's disk.
 pub(crate) fn backlog_bytes(site: &Site) -> u64 {
     (site.resources.disk_mib / 16).max(48) << 20
 }
@@ -20,11 +21,11 @@ pub(super) fn used_bytes(site: &Site) -> io::Result<u64> {
 
 #[async_trait]
 pub(crate) trait BackupSource: Send + Sync {
-    /// Writes a full backup while the engine goes on.
+    /// Writes a full backup while the engine keeps running.
     async fn full(&self, to: Stdio) -> io::Result<()>;
     /// Closes the current log file, if anything is in it. A PostgreSQL replica cannot, and returns the files before it.
     async fn close_logs(&self) -> io::Result<ClosedLogs>;
-    /// Keeps the log after that number for the archive, in up to a quarter of the disk.
+    /// Retains the log after position `number` for the archive, using up to a quarter of the disk.
     async fn retain_logs_after(&self, number: u64) -> io::Result<()>;
     /// Whether more than [`backlog_bytes`] are retained for the archive.
     async fn has_backlog(&self) -> io::Result<bool>;
@@ -32,29 +33,30 @@ pub(crate) trait BackupSource: Send + Sync {
     async fn write_marker(&self, value: u32) -> io::Result<()>;
     /// Replaces the data with a full backup.
     async fn unpack(&self, from: Stdio) -> io::Result<()>;
-    /// Starts with what was unpacked, applies the logs in `/data/restore`, and stops. It takes as long as it needs.
+    /// Starts on the unpacked data, applies the logs in `/data/restore`, and stops. There is no time limit.
     async fn recover(&self, how: &Recovery) -> io::Result<()>;
-    /// Has the engine's own tools check all data, and returns the marker. The engine does not run before or afterwards.
+    /// Checks all data with the engine's own tools, and returns the marker. The engine is not running before
+    /// or afterwards.
     async fn check(&self) -> io::Result<Option<u32>>;
 }
 
 pub(crate) struct ClosedLogs {
-    /// Those that are still on the member's disk, the oldest first.
+    /// The logs that are still on the member's disk, oldest first.
     pub(crate) logs: Vec<Log>,
-    /// Everything that was committed before the call is at or below this number.
+    /// A log position that covers everything committed before the call.
     pub(crate) end: u64,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Recovery {
-    /// Nothing later than that; none: all there is.
+    /// Recovery target time; `None` recovers everything.
     pub(crate) to: Option<Timestamp>,
-    /// A log that is applied up to this number holds everything that was requested. Short of that, or without one, the engine has
-    /// to find a transaction later than `to`, or fail with [`ended_early`].
+    /// A log position that is known to include everything requested. If replay ends before it, or it is
+    /// `None`, the engine must find a transaction later than `to`, or fail with [`ended_early`].
     pub(crate) complete_at: Option<u64>,
-    /// Logs that lead where a former primary went alone, if that is wanted.
+    /// Logs with a former primary's diverged transactions, if those are to be restored.
     pub(crate) aside: Vec<String>,
-    /// Of the platform's own user from now on.
+    /// The new password of the platform's own user.
     pub(crate) password: String,
 }
 

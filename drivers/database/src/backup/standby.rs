@@ -16,9 +16,9 @@ use super::{
 };
 use crate::engine::{Engine, Site};
 
-/// Runs beside a replica that follows its primary, until it is dropped.
+/// Task that runs next to a replica that follows its primary, until it is dropped.
 pub(crate) struct Standby {
-    /// Where the members are, and which of them is the primary.
+    /// The members' nodes, each with whether it is the primary.
     pub(crate) members: BTreeMap<NodeId, bool>,
     task: AbortHandle,
 }
@@ -46,13 +46,14 @@ struct Retention {
     site: Site,
     vaults: Vaults,
     members: BTreeMap<NodeId, bool>,
-    /// The archive needs none of this replica's log up to this number.
+    /// The position up to which the archive no longer needs this replica's log.
     released: u64,
 }
 
 impl Retention {
     async fn run(mut self) {
-        // Short at first: a gap shows when the new primary has archived once.
+        // Start with short pauses, because a gap becomes visible as soon as the new primary has archived
+        // once.
         let mut pause: Duration = BACKLOG_POLL;
         loop {
             if let Err(error) = self.release_archived().await {
@@ -64,7 +65,7 @@ impl Retention {
     }
 
     async fn release_archived(&mut self) -> io::Result<()> {
-        // The retention starts here, also if no holder answers.
+        // Start retaining log first, so that it is retained even if no backup server answers.
         self.engine.retain_logs_after(self.released).await?;
         let holders = self.vaults.kept(self.site.database, &self.members).await?;
         let catalog = union(&holders).within(self.site.period);

@@ -24,17 +24,18 @@ pub(crate) async fn has_backup(vaults: Vaults, id: ResourceId, spec: &Database) 
     union(&vaults.found(id).await).within(spec.period()).plan_from_full(None).is_ok()
 }
 
-/// Files from which a database is to start.
+/// Backup files that were fetched to this node, from which a database is to be restored.
 pub struct FetchedBackup {
     vaults: Vaults,
     files: ResourceId,
     keys: BackupKeys,
-    /// For the restore: it gives the key of these files, and the password of the engine in them.
+    /// The secret that gives the restore the key of these files, and the password of the engine in them.
     pub secret: WrappedSecret,
 }
 
 impl FetchedBackup {
-    /// Keeps the files that are stored under that name. Their key is the same on every node and in every attempt.
+    /// Opens the fetched backup, keeping files that are already stored. Their key is the same on every node
+    /// and in every attempt.
     pub(crate) fn open(
         vaults: Vaults,
         keyring: &Keyring,
@@ -56,7 +57,8 @@ impl FetchedBackup {
         BackupFolders::new(&self.vaults.vault, self.files)
     }
 
-    /// The address is never used, and a city without databases has not told the driver its nodes.
+    /// Returns this node with a dummy address. The address is never used, and in a city without databases the
+    /// driver does not know the real one.
     fn here(&self) -> NodeAddress {
         NodeAddress { node: self.vaults.way.me, address: Ipv4Addr::LOCALHOST.into() }
     }
@@ -93,7 +95,7 @@ impl FetchedBackup {
         self.vaults.put(self.here(), self.files, self.keys, file, &mut from, async { Ok(()) }).await
     }
 
-    /// The same for a file of a chain, which must also have its size.
+    /// Like `store`, for a file of a chain. The size must also match.
     pub async fn store_exact(&self, file: &ChainFile, from: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut from = from.take(file.bytes + 1);
         self.store(&file.name, &mut from).await?;

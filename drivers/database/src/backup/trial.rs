@@ -40,23 +40,25 @@ use crate::{
 
 const NAME: &str = "trial";
 const IMAGE: &str = "trial.img";
-/// In the run directory, which is memory: errors quote rows.
+/// Name of the engine's log in a test restore. It is in the run directory, which is in memory, because error
+/// messages quote tenants' rows.
 const LOG: &str = "trial.out";
-/// Below those of members.
+/// First id of the range for test restores, below the members' ranges.
 const FIRST_ID: u32 = 0x4000_0000 - IDS;
 const EVERY_MS: u64 = 7 * 24 * HOUR_MS;
-/// Whoever has just made a database has other things to do with the server.
+/// Delay before a new database's first test restore: its owner needs the server for other work.
 const SETTLED_AFTER_MS: u64 = 15 * 60 * 1000;
-/// A test restore that hangs would block all others on its node. It gets this long, and a second more for each MiB of its disk.
+/// Minimum time limit of a test restore, which gets another second for each MiB of its disk. A hung one would
+/// block all others on its node.
 const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
 
-/// The marker whose moment is to be restored now, if a test restore is due.
+/// If a test restore is due, returns the marker whose point in time it should restore.
 fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Option<&str> {
     let ((_, first), (_, newest)) = (catalog.fulls().next()?, catalog.fulls().next_back()?);
     let checked_at = catalog.checked_at();
     let requested =
         catalog.fulls().find(|(full, _)| requested_after.0 > 0 && time_of(full) >= requested_after);
-    // Whoever requests a backup wants to know that this one can be restored.
+    // A user who requests a backup wants to know that this backup can be restored.
     let earliest = match requested {
         Some((_, done)) if checked_at < done => newest,
         _ if now.since_ms(checked_at) > EVERY_MS && now.since_ms(first) > SETTLED_AFTER_MS => first,
@@ -70,7 +72,7 @@ fn choose(catalog: &Catalog, requested_after: Timestamp, now: Timestamp) -> Opti
 impl Keeping {
     pub(super) async fn run_trials(&self) {
         let mut archived = self.archived.subscribe();
-        // Which full backup was the newest when a test restore failed.
+        // The full backup that was the newest when a test restore failed.
         let mut failed_with = None;
         let mut verification = Verification::default();
         while archived.changed().await.is_ok() {
@@ -87,12 +89,13 @@ impl Keeping {
                 site: self.site.clone(),
                 purpose: Purpose::Check { moment: time_of(marker), marker: number_of(marker) },
             };
-            // It cleans up, whatever becomes of the member here.
+            // Run it as its own task, so that it cleans up whatever happens to the local member.
             let error = match tokio::spawn(trial.run()).await.map_err(io::Error::other).and_then(|it| it) {
                 Ok(()) => {
                     tracing::info!(database = %self.site.database, marker, "a test restore passed");
                     let recorded = self.record(&name("good", started_at, 0)).await;
-                    // The catalogs that were published meanwhile do not have it.
+                    // Skip the catalogs that were published meanwhile, because they lack the record of this
+                    // test restore.
                     archived.mark_unchanged();
                     recorded.err().map(|error| format!("a test restore was not recorded: {error}"))
                 }
@@ -119,7 +122,7 @@ pub(super) struct Trial {
 }
 
 pub(super) enum Purpose {
-    /// That moment has to have that marker.
+    /// Checks that the restored point in time contains the given marker.
     Check {
         moment: Timestamp,
         marker: u64,
@@ -150,7 +153,8 @@ impl Trial {
         tried.and(self.clean().await)
     }
 
-    /// Placement keeps room for a test restore, but overcommit and growing databases can use it up.
+    /// Checks the free capacity. Placement reserves some for a test restore, but overcommit and growing
+    /// databases can use it up.
     fn check_capacity(&self, dir: &Path, used: u64) -> io::Result<()> {
         if Space::of(dir)?.spare_bytes() < used {
             return Err(postponed("the primary's server has too little free disk space for a second copy"));
@@ -174,7 +178,7 @@ impl Trial {
         let (data, owner) = (self.data(), FIRST_ID + USER);
         // The log to apply needs room beside the data.
         let (image, size_mib) = (dir.join(IMAGE), site.resources.disk_mib * 3 / 2);
-        // Nobody reads it after this process.
+        // A random key suffices, because nothing reads the disk after this process.
         let key = site.secrets.borrow().disk.is_some().then(|| VolumeKey::from_bytes(rand::random()));
         storage::ensure(&storage::Disk { image: &image, size_mib, at: &data, owner, key: key.as_ref() })
             .await?;
@@ -208,13 +212,13 @@ impl Trial {
     }
 }
 
-/// Unique on the machine, which servers may share in tests.
+/// Returns a sandbox name that is unique on the machine, which several servers may share in tests.
 fn sandbox_name(me: NodeId) -> String {
     format!("{NAME}-{me}")
 }
 
 async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, vault: &Path) -> io::Result<()> {
-    // Release 0.2 may have left one of the plain name.
+    // Also remove the sandbox name without a node id, which release 0.2 may have left behind.
     sandboxes.remove(NAME).await?;
     sandboxes.remove(&sandbox_name(me)).await?;
     storage::release(&run.join(NAME)).await?;
@@ -225,7 +229,8 @@ async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, vault: &Path
     ignore_missing(fs::remove_file(vault.join(IMAGE)))
 }
 
-/// Removes the disk that an interrupted test restore has left, and the log of the last one. False: one is running.
+/// Removes the disk that an interrupted test restore has left, and the log of the last one. Returns false if
+/// one is running.
 pub(crate) async fn remove_remains(
     vaults: &Vaults,
     sandboxes: &Sandboxes,
@@ -238,7 +243,7 @@ pub(crate) async fn remove_remains(
     {
         remove_disk(sandboxes, me, run, &vaults.vault).await?;
     }
-    // Release 0.3 wrote it to the disk.
+    // Delete the log files that release 0.3 wrote to the disk.
     ignore_missing(fs::remove_file(vaults.vault.join("trial.log")))?;
     ignore_missing(fs::remove_file(run.join(LOG))).map(|()| true)
 }

@@ -24,22 +24,22 @@ use super::{
 };
 
 const BUFFER_BYTES: usize = 1 << 20;
-/// Of a database that is no more.
+/// How long the backups of a deleted database are retained.
 const KEPT_FOR: Duration = Duration::from_millis(scp_model::outside::DELETED_BACKUPS_KEPT_MS);
-/// Whoever wrote it is gone.
+/// After this time, the writer of an unfinished file is assumed to be gone.
 const BROKE_OFF_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// Free space is checked again after so many bytes of a file.
+/// Free space is checked again after this many bytes of a file.
 const CHECK_EVERY_BYTES: usize = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A quiet database has ten thousand files, which are listed several times a minute. Each listing checks the full backups for
-/// truncation, and about so many others, chosen at random.
+/// Approximate number of randomly chosen files that each listing checks for truncation, besides the full
+/// backups. Even a quiet database has ten thousand files, which are listed several times a minute.
 const CHECKED_FILES: usize = 128;
 pub(super) const HALF: &str = ".half";
 
 /// Executes a request on the stream that it returns: `list`, `sizes`, `size`, `expect BYTES`, `put NAME`, `get NAME`, `remove NAME`.
 pub(crate) async fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
     let (vault, request) = (vault.to_owned(), words.join(" "));
-    // A disk may hang, and the gateway has one thread, which also grants leases.
+    // Use a blocking thread: a disk may hang, and the gateway's only thread also grants leases.
     spawn_blocking(move || start(&vault, id, &request)).await?
 }
 
@@ -59,9 +59,9 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
         }),
         ["expect", bytes] => drop(folders.choose(bytes.parse().map_err(io::Error::other)?)?),
         ["put", name] => {
-            // A damaged file is replaced where it is.
+            // If the file exists (it may be damaged), replace it on the same disk.
             let stored = folders.find(checked(name)?).pop();
-            // Also on a full disk, which the sweep may relieve.
+            // Do this even on a full disk, because sweeping the vault may free space.
             prepare(vault, id)?;
             let path = match stored {
                 Some(path) => path,
@@ -110,7 +110,7 @@ async fn say(mut to: DuplexStream, text: String) -> io::Result<()> {
     to.shutdown().await
 }
 
-/// A name is one of ours, and leads nowhere else.
+/// Validates a file name: it must have our format, and must not escape the directory.
 fn checked(name: &str) -> io::Result<&str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_ours = ["full-", "done-", "log-", "good-", "aside-"].iter().any(|kind| name.starts_with(kind))
@@ -126,7 +126,8 @@ pub(super) fn sizes(folders: &BackupFolders) -> BTreeMap<String, u64> {
     folders.entries().filter_map(sized).collect()
 }
 
-/// A truncated file becomes an upload that broke off. So it counts for nothing, and the primary has it copied again.
+/// Lists the files. A truncated file is turned into an interrupted upload, so that it is ignored and the
+/// primary copies it again.
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
@@ -155,7 +156,7 @@ fn has_room(vault: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns when nothing is left to take.
+/// Returns when the disk is nearly full.
 pub(super) async fn nearly_full(vault: &Path) {
     while has_room(vault).is_ok() {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -164,7 +165,7 @@ pub(super) async fn nearly_full(vault: &Path) {
 
 async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result<()>) -> io::Result<()> {
     let mut half = path.as_os_str().to_owned();
-    // Two members may store a file of the same name at the same time.
+    // Add a random suffix, because two members may upload a file of the same name concurrently.
     half.push(format!(".{:08x}{HALF}", rand::random::<u32>()));
     let half = PathBuf::from(half);
     let mut from = BufReader::new(from);
@@ -198,7 +199,7 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
         let _ = tokio::fs::remove_file(&half).await;
         return Err(error);
     }
-    // The gateway has one thread, which also grants leases.
+    // Use a blocking thread, because the gateway's only thread also grants leases.
     let path = path.to_owned();
     spawn_blocking(move || fs::rename(&half, &path).and_then(|()| sync_dir(path.parent().unwrap_or(&path))))
         .await??;
@@ -210,7 +211,8 @@ fn age(path: &Path) -> Duration {
     modified.ok().and_then(|at| at.elapsed().ok()).unwrap_or_default()
 }
 
-/// Notes that these databases exist, in the modification times of their directories. Their backups stay, however old they are.
+/// Touches the backup directories of these databases to record that they still exist, so that their backups
+/// are kept however old they are.
 pub(crate) fn keep_alive<'a>(vault: &Path, databases: impl IntoIterator<Item = &'a ResourceId>) {
     const NOTED_EVERY: Duration = Duration::from_secs(3600);
     for dir in databases.into_iter().map(|id| vault.join(id.to_string())) {
@@ -222,7 +224,7 @@ pub(crate) fn keep_alive<'a>(vault: &Path, databases: impl IntoIterator<Item = &
     }
 }
 
-/// Removes uploads that broke off, and the backups of deleted databases.
+/// Removes interrupted uploads, and the backups of deleted databases.
 fn forget_old(vault: &Path) {
     for id in parsed_names::<ResourceId>(vault).unwrap_or_default() {
         let folders = BackupFolders::new(vault, id);

@@ -15,7 +15,7 @@ use super::{
 /// What the last verification found.
 #[derive(Default)]
 pub(super) struct Verification {
-    /// The newest full backup when all files were read last.
+    /// Time of the newest full backup at the last verification of all files.
     covered: Option<Timestamp>,
     /// Files that could not be verified or repaired, and why.
     failed: BTreeMap<String, String>,
@@ -67,7 +67,8 @@ impl Keeping {
         self.report.send_modify(|report| report.verification_error = error);
     }
 
-    /// A read error counts as damage: a holder's disk may cause it, and replacing an intact file does no harm.
+    /// Verifies a file. A read error counts as damage: a holder's disk may cause it, and replacing an intact
+    /// file does no harm.
     async fn verify_file(&self, holders: &[Kept], name: &str) -> io::Result<()> {
         let (id, mut intact) = (self.site.database, None);
         let mut damaged: Vec<(NodeAddress, io::Error)> = Vec::new();

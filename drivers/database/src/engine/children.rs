@@ -16,7 +16,8 @@ pub(super) async fn kill(parent: Pid) {
     for child in &children {
         let _ = kill_process(*child, Signal::KILL);
     }
-    // A process gives up its working directory after its memory and its files.
+    // Check `cwd`, because an exiting process releases its working directory only after its memory and its
+    // files.
     let is_alive = |child: &Pid| fs::read_link(format!("/proc/{}/cwd", child.as_raw_nonzero())).is_ok();
     while children.iter().any(is_alive) {
         tokio::time::sleep(POLL_INTERVAL).await;

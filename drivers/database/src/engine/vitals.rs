@@ -13,11 +13,12 @@ use tokio::time::{Instant, sleep};
 use crate::storage::health::Requests;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// In one interval. The timers of an idle engine take far less.
+/// CPU time per interval that counts as working. The timers of an idle engine take far less.
 const WORKING_CPU_TIME: Duration = Duration::from_millis(20);
 /// An engine that does nothing for this long is not working on a statement or on its shutdown.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// For a statement of the platform. The engine may be working for other sessions only.
+/// Timeout for the platform's own statements, which is needed because a busy engine may be working only for
+/// other sessions.
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
@@ -68,7 +69,8 @@ impl Vitals {
         })
     }
 
-    /// Waits for `work` while the engine is working, for at most `limit`. Work that ends within a second costs no sample.
+    /// Waits for `work` as long as the engine makes progress, but at most `limit`. Progress is not sampled if
+    /// the work ends within a second.
     pub(crate) async fn while_working<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -89,7 +91,8 @@ impl Vitals {
     }
 }
 
-/// Samples are counted instead of time, so that a pause of the whole server counts once.
+/// Returns when the samples show no progress for `limit`. Samples are counted instead of time, so that a
+/// pause of the whole server counts once.
 async fn until_stalled(limit: Duration, mut sample: impl FnMut() -> Option<Sample>) {
     let (mut before, mut idle, mut total) = (None, Duration::ZERO, Duration::ZERO);
     while idle < STALLED_AFTER && total < limit {
@@ -114,7 +117,7 @@ impl ReplayProgress {
         Self { requests: vitals.requests(), vitals, offset: 0, at: Instant::now() }
     }
 
-    /// For how long neither the position nor the disk has moved.
+    /// How long neither the position nor the disk has shown progress.
     pub(crate) fn stalled_for(&mut self, offset: u64) -> Duration {
         let requests = self.vitals.requests();
         if offset != self.offset || requests.is_active_since(self.requests) {

@@ -43,20 +43,21 @@ use super::{
 use crate::{engine::Site, paths::running, reach::Stream};
 
 const COUNTER_SYMBOL: &str = "rpl_semi_sync_master_no_transactions";
-/// An engine that is short of memory can hold up a read of its counter, and with it the thread that serves all databases. After
-/// such a read, other threads do the reading for [`OFFLOADED_FOR`].
+/// Duration above which a read of the engine's counter of unacknowledged commits is slow. An engine that is
+/// short of memory can stall the read, and with it the thread that serves all databases. After a slow read,
+/// other threads do the reading for [`OFFLOADED_FOR`].
 const SLOW_READ: Duration = Duration::from_millis(20);
 const OFFLOADED_FOR: Duration = Duration::from_secs(10);
-/// A replica that follows reports its position at least once a second.
+/// Timeout for a replica's confirmation. One that follows reports its position at least once a second.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// In a primary's runtime directory: the platform's password, and the pid file of the sandbox.
+/// A file in a primary's runtime directory, with the platform's password and the sandbox's pid file.
 const ACCESS_FILE: &str = "ack-guard";
 
-/// One for each primary on this server, by its runtime directory.
+/// One monitor for each primary on this server, keyed by its runtime directory.
 static MONITORS: Mutex<BTreeMap<PathBuf, Arc<Monitor>>> = Mutex::new(BTreeMap::new());
 
-/// Has new connections to this member guarded.
+/// Enables the guard for new connections to this member.
 pub(super) fn enable(site: &Site) -> io::Result<()> {
     let file = running(&site.run, site.database).join(ACCESS_FILE);
     let access = format!("{}\n{}", site.password(), site.sandbox_pid().display());
@@ -81,16 +82,17 @@ pub(crate) async fn guard(dir: &Path, engine: Box<dyn Stream>) -> io::Result<Box
     Ok(Box::new(Guarded { engine, monitor, count, held: Bytes::new(), state: State::Open }))
 }
 
-/// Of one process of the engine.
+/// Monitors one process of the engine.
 struct Monitor {
     access: String,
     process: Pid,
     client: Client,
     counter: Option<Arc<Variable>>,
     offloaded_until: Mutex<Instant>,
-    /// A value of the counter whose commits a replica has.
+    /// A value of the counter of unacknowledged commits, up to which a replica is known to have all those
+    /// commits.
     confirmed: AtomicU64,
-    /// Held by the one connection that asks whether a replica has them.
+    /// Held by the one connection that is checking whether a replica has the commits.
     asking: tokio::sync::Mutex<()>,
 }
 
@@ -126,7 +128,7 @@ impl Monitor {
         Ok(monitor)
     }
 
-    /// The counter, if this thread may read it.
+    /// Reads the counter of unacknowledged commits, if that can be done on this thread.
     fn count_now(&self) -> io::Result<Option<u64>> {
         let mut offloaded_until = lock(&self.offloaded_until);
         let started_at = Instant::now();
@@ -148,7 +150,8 @@ impl Monitor {
         column(&status, "Value").parse().map_err(io::Error::other)
     }
 
-    /// Returns the counter when an answer that has just arrived may be passed on. `before` is the counter at the previous one.
+    /// Waits until a response that has just arrived may be forwarded. Returns the counter of unacknowledged
+    /// commits; `before` is its value at the previous response.
     async fn verify(self: Arc<Self>, before: u64) -> io::Result<u64> {
         let count = self.count().await?;
         if count != before {
@@ -157,13 +160,13 @@ impl Monitor {
         Ok(count)
     }
 
-    /// Waits until a replica has the log as it is now.
+    /// Waits until a replica has the log up to its current end.
     async fn confirm(&self, count: u64) -> io::Result<()> {
         let _asking = self.asking.lock().await;
         if self.confirmed.load(Ordering::Relaxed) == count {
             return Ok(());
         }
-        // The engine closes an idle connection after some hours.
+        // Use a new connection, because the engine closes an idle one after some hours.
         let client = self.client.separate();
         let end = client.one("SELECT @@gtid_binlog_pos AS at").await?;
         let Position { timeline, offset } = last(column(&end, "at")).1;
@@ -193,7 +196,8 @@ enum State {
 struct Guarded {
     engine: Box<dyn Stream>,
     monitor: Arc<Monitor>,
-    /// The counter when the connection was opened, or when its last answer passed.
+    /// The counter of unacknowledged commits when the connection was opened, or when its last response was
+    /// forwarded.
     count: u64,
     held: Bytes,
     state: State,

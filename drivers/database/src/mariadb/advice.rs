@@ -13,12 +13,14 @@ use tokio::{sync::watch, task::AbortHandle, time::sleep};
 
 use super::client::{Client, column, quoted_name};
 
-/// The query opens every table. A database with many of them is checked so seldom that this takes a hundredth of the time.
+/// Minimum pause between checks. The query opens every table, so with many tables the pause grows until
+/// checking takes 1% of the time.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 100;
-/// The engine updates its row counts some seconds after a write. Without writes, checks stop after so many.
+/// Number of checks after the last write, because the engine updates its row counts a few seconds later.
 const CHECKS_AFTER_WRITE: u32 = 3;
-/// Without a key a replica scans the table once for each changed row. Up to this size that takes seconds at most.
+/// Row limit for tables without a key, which a replica scans once for each changed row. Up to this size that
+/// takes seconds at most.
 const KEYLESS_ROWS_MAX: u64 = 5_000;
 const TENANTS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 

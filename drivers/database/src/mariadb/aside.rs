@@ -7,8 +7,8 @@ use scp_model::database::Activity;
 use super::{DATA, MariaDb, client::column, identity::Identity};
 use crate::engine::{LeftOver, Log, moment};
 
-/// Prints how many transactions are behind number `fork` of those that `me` signed, when the first of them was, and the last
-/// one before. What the platform writes for itself does not count.
+/// Script that prints how many transactions `me` wrote after number `fork`, the time of the first of them,
+/// and the last transaction before them. The platform's own writes do not count.
 const COUNT: &str = r#"
     function add() { if (is_beyond && is_data && !count++) first = begun }
     /^#[0-9].*\tGTID / {
@@ -37,7 +37,7 @@ impl MariaDb {
         let files = files.iter().zip(ends).filter(|(_, end)| *end > fork);
         let files: Vec<(String, (u64, u64))> = files.map(|(it, end)| (it.name(), (it.before, end))).collect();
         let paths: Vec<String> = files.iter().map(|(name, _)| format!("{DATA}/{name}")).collect();
-        // Its end may be torn, which is no reason to do without the rest.
+        // The binlog's end may be torn, which is no reason to discard the rest.
         let count = format!(
             "TZ=UTC mariadb-binlog --no-defaults --base64-output=decode-rows {} 2> /dev/null | awk -v me={} -v fork={fork} '{COUNT}'",
             paths.join(" "),

@@ -20,7 +20,8 @@ const LENGTH_AT: usize = 9;
 /// Only the bodies of events up to this size are read. A GTID or a `COMMIT` is far smaller.
 const BODY_BYTES_MAX: u64 = 1 << 10;
 const CHECKSUM_BYTES: usize = 4;
-/// The list of earlier transactions has 16 bytes for each of up to 8,191 primaries.
+/// Maximum size of a binlog's header. Its list of earlier transactions has 16 bytes for each of up to 8,191
+/// primaries.
 const BEGINNING_BYTES_MAX: u64 = 132 << 10;
 
 const QUERY: u8 = 2;
@@ -29,16 +30,17 @@ const XA_PREPARE: u8 = 38;
 const GTID: u8 = 162;
 /// Lists the last transaction of each server in earlier files: a count, then a domain, server and number each.
 const GTID_LIST: u8 = 163;
-/// In a GTID event's body: its flags, and the one for a single statement without `COMMIT`.
+/// The offset of the flags in a GTID event's body. The next constant is the flag for a single statement
+/// without `COMMIT`.
 const FLAGS_AT: usize = 12;
 const STANDALONE: u8 = 1;
 
-/// A transaction of which all events are there.
+/// A transaction whose events are all present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Transaction {
     pub(super) signer: Identity,
     pub(super) number: u64,
-    /// When its last statement started, in seconds since 1970.
+    /// When the transaction's last statement started, in seconds since 1970.
     pub(super) seconds: u64,
     /// Index of the file in which it starts.
     pub(super) file: usize,

@@ -27,21 +27,23 @@ use tokio::{
 use super::{binlog, client::Client, config};
 use crate::engine::Site;
 
-/// A member whose newest file has such a number skips to the end of the range. At a file a minute it has ten weeks for that.
+/// If the newest binlog's number is in this range, the member skips to the end of the range. At one file a
+/// minute, it has ten weeks to do so.
 const SKIPPED_NUMBERS: Range<u64> = 900_000..1_000_000_000;
-/// Archived files are retained for replicas that are away: two days of a file a minute, and no longer than a week.
+/// Maximum number of archived files retained for absent replicas: two days at one file a minute. They are
+/// kept no longer than a week.
 const FILES_MAX: usize = 2 * 24 * 60;
 const AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The file system has one inode for so many bytes, so a smaller file counts as this large.
+/// The file system has one inode per this many bytes, so a smaller file counts as this large.
 const BYTES_PER_INODE: u64 = 16 << 10;
-/// The engine cannot start a new file during a purge.
+/// Maximum number of files per purge, during which the engine cannot start a new file.
 const PURGED_AT_ONCE_MAX: usize = 500;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Binlog {
     number: u64,
     pub(super) bytes: u64,
-    /// The last transaction of the files before it.
+    /// The last transaction in the preceding binlog files.
     pub(super) before: u64,
     modified: SystemTime,
 }
@@ -81,7 +83,7 @@ impl Listing {
             (open.bytes, open.modified) = stamp(&dir.join(open.name()))?;
             return Ok(self);
         }
-        // It was still open.
+        // Read the last file again, because it was still open at the previous listing.
         self.files.pop();
         let describe = |number: u64| {
             if let Ok(known) = self.files.binary_search_by_key(&number, |file| file.number) {
@@ -98,11 +100,11 @@ impl Listing {
 #[derive(Clone, Copy)]
 struct Limits {
     bytes: u64,
-    /// While the oldest file is not archived.
+    /// The limit that applies while the oldest file is not archived.
     unarchived_bytes: u64,
 }
 
-/// How many of the oldest files are to be removed. The open one never is.
+/// Returns how many of the oldest files to remove. The open file is never removed.
 fn excess(files: &[Binlog], archived: u64, limits: Limits, now: SystemTime) -> usize {
     let cost = |file: &Binlog| file.bytes.max(BYTES_PER_INODE);
     let (mut total, mut count) = (files.iter().map(cost).sum::<u64>(), 0);
@@ -140,7 +142,7 @@ impl Binlogs {
         Arc::new(Self { dir: site.data.join("my"), limits, client, archived, listing, index_lock })
     }
 
-    /// The files may have been replaced by others of the same names.
+    /// Clears the cached listing, because the files may have been replaced by others with the same names.
     pub(super) async fn forget(&self) {
         let _index = self.index_lock.lock().await;
         self.listing.send_replace(Listing::default());
@@ -155,7 +157,7 @@ impl Binlogs {
         Ok(listing.files)
     }
 
-    /// Removes the oldest files, so that they fill no disk.
+    /// Removes the oldest files, so that they do not fill the disk.
     pub(super) async fn purge(&self) -> io::Result<()> {
         let (files, archived) = (self.list().await?, self.archived.load(Ordering::Relaxed));
         let count = excess(&files, archived, self.limits, SystemTime::now()).min(PURGED_AT_ONCE_MAX);
@@ -166,19 +168,20 @@ impl Binlogs {
         Ok(())
     }
 
-    /// As of the last listing.
+    /// Size of the unarchived binlogs, as of the last listing.
     pub(super) fn unarchived_bytes(&self) -> u64 {
         let (listing, archived) = (self.listing.borrow(), self.archived.load(Ordering::Relaxed));
         let first = listing.files.iter().rposition(|file| file.before <= archived).unwrap_or_default();
         listing.files[first..].iter().map(|file| file.bytes).sum()
     }
 
-    /// As of the last listing.
+    /// Whether the binlogs need new numbers, as of the last listing.
     pub(super) fn needs_new_numbers(&self) -> bool {
         self.listing.borrow().files.last().is_some_and(|file| SKIPPED_NUMBERS.contains(&file.number))
     }
 
-    /// Before a start as a replica. The engine continues after the highest number in its directory, indexed or not.
+    /// Skips ahead in the binlog file numbers if that is due. Call it before a start as a replica. The engine
+    /// continues after the highest number in its directory, whether or not that file is in the index.
     pub(super) fn skip_numbers_if_due(&self) -> io::Result<()> {
         let last = indexed_numbers(&self.dir).unwrap_or_default().pop_last();
         if last.is_some_and(|number| SKIPPED_NUMBERS.contains(&number)) {

@@ -23,18 +23,18 @@ use crate::engine::{
     vitals::{STATEMENT_TIMEOUT, Vitals},
 };
 
-/// For an engine whose progress cannot be seen from here.
+/// Timeout for an engine whose progress cannot be observed from here.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-/// Before a statement that others stand in the way of is given up, in seconds: less than an answer may take.
+/// Seconds after which a blocked statement is given up; less than the response timeout.
 const WAITS_FOR_S: u8 = 3;
 
-/// The platform's own sessions do not take the owner's settings.
+/// Session settings that shield the platform's own sessions from the owner's settings.
 const OWN_SESSIONS: &str = "sql_mode = '', time_zone = '+00:00', wait_timeout = 28800";
 
 /// The columns of a row by their names, as text.
 pub(super) type Line = BTreeMap<String, String>;
 
-/// The text of a column; of NULL, and of one that is not there, nothing.
+/// Returns a column's text, or an empty string if it is NULL or absent.
 pub(super) fn column<'a>(line: &'a Line, name: &str) -> &'a str {
     line.get(name).map_or("", String::as_str)
 }
@@ -47,16 +47,16 @@ pub(super) enum Way {
         sandbox_pid: PathBuf,
         socket: PathBuf,
     },
-    /// From inside a sandbox, through the proxy.
+    /// Connects from inside a sandbox, through the proxy.
     Upstream(Sandboxes, String),
 }
 
-/// A connection that is made when it is needed.
+/// A connection that is opened on demand.
 #[derive(Clone)]
 pub(super) struct Client {
     way: Way,
     password: String,
-    /// Whether replicas are to do what is done here, too.
+    /// Whether this client's statements are replicated.
     is_replicated: bool,
     is_patient: Arc<AtomicBool>,
     vitals: Option<Vitals>,
@@ -87,23 +87,23 @@ impl Client {
         Self { vitals: Some(vitals), ..self }
     }
 
-    /// Has new connections wait for answers without a limit. For a restore, which would otherwise start over.
+    /// Removes the response timeout of new connections. Used for a restore, which would otherwise start over.
     pub(super) fn lift_timeouts(&self) {
         self.is_patient.store(true, Ordering::Relaxed);
     }
 
-    /// With a connection of its own.
+    /// Returns a client with its own connection.
     pub(super) fn separate(&self) -> Self {
         Self { session: Arc::default(), ..self.clone() }
     }
 
-    /// With a connection of its own, which waits for answers without a limit.
+    /// Returns a client with its own connection and no response timeout.
     pub(super) fn patient(&self) -> Self {
         Self { is_patient: Arc::new(AtomicBool::new(true)), ..self.separate() }
     }
 
-    /// For statements that are replicated. They stay in the engine for as long as no replica acknowledges them, so they take none
-    /// of the reserved connections.
+    /// A client for replicated statements. They stay in the engine until a replica acknowledges them, so they
+    /// use none of the reserved connections.
     pub(super) fn replicated(&self) -> Self {
         let way = match &self.way {
             Way::Reserved { socket, .. } => Way::Socket(socket.clone()),
@@ -129,7 +129,8 @@ impl Client {
             let sandbox = sandbox.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
             let options =
                 options.clone().ip_or_hostname(Some(Ipv4Addr::LOCALHOST.to_string())).tcp_port(port);
-            // A socket stays in the namespace where it was made.
+            // Connect from inside the sandbox's network namespace. The socket stays in that namespace
+            // afterwards.
             Namespace::of_process(sandbox)?.run(|| Conn::new(options))
         };
         let at_socket = |path: &PathBuf| Conn::new(options.clone().socket(path.to_str()));
@@ -182,7 +183,8 @@ impl Client {
             rows = match all_rows(&mut known, statement) {
                 Ok(rows) => rows,
                 Err(error) => {
-                    // After a refusal it goes on; whatever else happened, nobody knows what comes next on it.
+                    // The connection stays usable after a refusal. After any other error its state is
+                    // unknown.
                     if matches!(error, mysql::Error::MySqlError(_)) {
                         *connection = Some(known);
                     }
@@ -194,7 +196,7 @@ impl Client {
         Ok(rows.into_iter().map(line).collect())
     }
 
-    /// The first row of an answer, which there is.
+    /// Returns the first row of a result, which must exist.
     pub(super) async fn one(&self, statement: &str) -> io::Result<Line> {
         let rows = self.ask(&[statement.to_owned()]).await?;
         rows.into_iter().next().ok_or_else(|| io::Error::other("MariaDB answers with nothing"))
@@ -234,12 +236,12 @@ fn text(value: Value) -> String {
     }
 }
 
-/// A text as it stands in a statement.
+/// Quotes a string literal for SQL.
 pub(super) fn quoted(text: &str) -> String {
     Value::from(text).as_sql(false)
 }
 
-/// A name as it stands in a statement.
+/// Quotes an identifier for SQL.
 pub(super) fn quoted_name(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

@@ -8,16 +8,18 @@ use scp_model::database::settings::{SQL_MODE_DEFAULT, default_max_connections};
 use super::{DATA, PORT, RESERVED_PORT, SOCKET, identity::Identity};
 use crate::engine::{Site, open_to_all, write_settings};
 
-/// What MariaDB takes beside what it is told to, and large rows on their way.
+/// Memory that MariaDB uses beyond its configured buffers, including large rows in transit.
 const OTHER_MIB: u64 = 48;
 
-/// Two replicas with two connections each, backups, copies and the platform's own checks, with room for stale ones.
+/// Connections reserved for two replicas with two connections each, backups, copies and the platform's own
+/// checks, plus a margin for stale ones.
 const RESERVED_CONNECTIONS: u32 = 32;
 pub(super) const APPLIER_THREADS: u32 = 8;
 /// DDL statements with this default schema never reach the binlog. Tenants have no access to it.
 pub(super) const UNLOGGED_SCHEMA: &str = "sys";
 
-/// What a database was created with. It is read from the data, so copies and restores have the same.
+/// The defaults that a database was created with. They are read from the data, so copies and restores have
+/// the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Defaults {
     /// utf8mb4, time zone tables and events.
@@ -34,7 +36,8 @@ impl Defaults {
     }
 }
 
-/// Writes it. It begins as a replica that follows nobody: whatever it is to be, it is told.
+/// Writes the configuration. The engine starts as a replica without a primary, and is given its role
+/// afterwards.
 pub(super) fn write(site: &Site) -> io::Result<()> {
     let conf = site.data.join("conf");
     make_dir(&conf)?;
@@ -54,7 +57,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("datadir", DATA.to_owned()),
         ("socket", SOCKET.into()),
         ("pid_file", "/data/run/pid".into()),
-        // Not in memory, which /tmp is.
+        // Not `/tmp`, which is in memory.
         ("tmpdir", "/data/tmp".into()),
         ("bind_address", "127.0.0.1".into()),
         ("port", PORT.to_string()),
@@ -65,10 +68,10 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("extra_port", RESERVED_PORT.to_string()),
         ("extra_max_connections", RESERVED_CONNECTIONS.to_string()),
         ("character_set_server", character_set.into()),
-        // The largest value. A replica needs seven times its size to apply it.
+        // Limits the size of one value, because a replica needs seven times that much memory to apply it.
         ("max_allowed_packet", format!("{}M", (memory / 16).min(64))),
         ("innodb_buffer_pool_size", format!("{}M", (memory * 2 / 5).saturating_sub(OTHER_MIB))),
-        // For intermediate results. Both take half of a small member's memory if nobody says otherwise.
+        // Buffers for intermediate results. By default the two take half of a small member's memory.
         ("aria_pagecache_buffer_size", format!("{}M", memory / 16)),
         ("key_buffer_size", "1M".into()),
         ("innodb_log_file_size", format!("{}M", (disk / 20).clamp(32, 1_024))),
@@ -83,26 +86,26 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("max_binlog_size", format!("{}M", (disk / 100).clamp(4, 256))),
         ("binlog_format", "row".into()),
         ("binlog_ignore_db", UNLOGGED_SCHEMA.into()),
-        // An update would carry each large value twice, changed or not.
+        // Otherwise each update would log every large value twice, changed or not.
         ("binlog_row_image", "NOBLOB".into()),
-        // A replica syncs its relay log after each event.
+        // Use large events, because a replica syncs its relay log after each event.
         ("binlog_row_event_max_size", "256K".into()),
         ("binlog_annotate_row_events", "off".into()),
-        // Users make functions and triggers; with rows in the log these are no danger.
+        // Users create functions and triggers, which are safe with row-based logging.
         ("log_bin_trust_function_creators", "on".into()),
         ("log_slave_updates", "on".into()),
         ("gtid_strict_mode", "on".into()),
         ("skip_slave_start", "on".into()),
-        // As many at once as were written at once: otherwise a replica falls behind.
+        // Apply as many transactions in parallel as were written, or a replica falls behind.
         ("slave_parallel_threads", APPLIER_THREADS.to_string()),
         ("slave_net_timeout", "10".into()),
         ("read_only", "on".into()),
-        // What is safe is on disks: here, and where it was received.
+        // A committed transaction is on disk, both here and on the replica that received it.
         ("sync_binlog", "1".into()),
         ("sync_relay_log", "1".into()),
         ("innodb_flush_log_at_trx_commit", "1".into()),
         ("rpl_semi_sync_master_wait_point", "AFTER_SYNC".into()),
-        // It never goes on without.
+        // Never fall back to committing without a replica's acknowledgement.
         ("rpl_semi_sync_master_timeout", "4000000000".into()),
         ("rpl_semi_sync_slave_kill_conn_timeout", "1".into()),
     ];
@@ -111,12 +114,14 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
     write_settings(conf.join("my.cnf"), text)
 }
 
-/// How much of its log of transactions a member keeps. A replica that was away for longer is copied again.
+/// Maximum size of the transaction log that a member keeps. A replica that was away for longer is copied
+/// again.
 pub(super) fn log_bytes_max(site: &Site) -> u64 {
     (site.resources.disk_mib / 10).clamp(64, 4_096) << 20
 }
 
-/// How much it keeps while the archive is behind. Beyond that the backups get a gap, rather than the disk filling up.
+/// Maximum size of the log that a member keeps while the archive is behind. Beyond that the backups get a
+/// gap, rather than the disk filling up.
 pub(super) fn unarchived_bytes_max(site: &Site) -> u64 {
     (site.resources.disk_mib / 4) << 20
 }
@@ -132,7 +137,7 @@ pub(super) fn logs(dir: &Path, of: &str) -> Vec<(String, u64)> {
             is_numbered.then_some((name, entry.metadata().ok()?.len()))
         })
         .collect();
-    // Numbers have at least six digits.
+    // Sort by length first, because file numbers can grow beyond six digits.
     files.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
     files
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::engine::ADMIN;
 
 const SYSTEM_SCHEMAS: &str = "('information_schema', 'mysql', 'performance_schema', 'sys')";
-/// The number of objects that an error names.
+/// Maximum number of objects listed in an error message.
 const NAMED_MAX: usize = 5;
 
 fn qualified_name(object: &Line) -> String {
@@ -23,7 +23,8 @@ impl MariaDb {
     pub(super) async fn run_mariadb_upgrade(&self) -> io::Result<()> {
         self.here.lift_timeouts();
         self.launch(&[]).await?;
-        // It prints the tables that it cannot repair, and its errors, among all that it checks.
+        // Filter the output: `mariadb-upgrade` lists every table that it checks, mixed with its errors and
+        // the tables that it cannot repair.
         let upgrade = format!(
             "said=$(mariadb-upgrade --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --force --silent 2>&1) && exit
              echo \"$said\" | tr '\\n' ' ' | tail -c 450 >&2; exit 1"
@@ -34,7 +35,7 @@ impl MariaDb {
         self.shut_down().await
     }
 
-    /// A system-versioned table that was not rebuilt shows none of its rows.
+    /// Verifies the tables, because a system-versioned table that was not rebuilt shows none of its rows.
     async fn verify_tables(&self) -> io::Result<()> {
         let tables = format!(
             "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES
@@ -56,7 +57,8 @@ impl MariaDb {
         Ok(())
     }
 
-    /// A trigger that the new version cannot parse stops all writes to its table, and such a routine stops every dump.
+    /// Verifies that the stored programs parse. A trigger that the new version cannot parse stops all writes
+    /// to its table, and such a routine stops every dump.
     async fn verify_stored_programs(&self) -> io::Result<()> {
         let lists = [
             // MariaDB shows the whole definition in place of a trigger's body that it cannot parse.
@@ -90,7 +92,8 @@ impl MariaDb {
         )))
     }
 
-    /// Prepares its definition without executing it, in a session of its own because of the event's SQL mode.
+    /// Prepares an event's definition without executing it, in a separate session because of the event's SQL
+    /// mode.
     async fn parse_event(&self, listed: &Line) -> io::Result<()> {
         let event = self.here.one(&format!("SHOW CREATE EVENT {}", qualified_name(listed))).await?;
         let (definition, mode) = (quoted(column(&event, "Create Event")), quoted(column(&event, "sql_mode")));

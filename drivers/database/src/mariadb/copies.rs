@@ -18,7 +18,7 @@ use crate::{
     reach::{ConnectionKind, listen},
 };
 
-/// Gives copies until it is dropped.
+/// Task that serves copies of the data to replicas until it is dropped.
 pub(super) struct Copies(AbortHandle);
 
 impl Drop for Copies {
@@ -52,19 +52,19 @@ impl Copies {
     }
 }
 
-/// One of the files in which a copy describes itself. MariaDB 11 has renamed them.
+/// Finds one of a physical copy's metadata files, whose names changed in MariaDB 11.
 pub(super) fn info_file(dir: &Path, name: &str) -> Option<PathBuf> {
     let paths = ["mariadb_backup", "xtrabackup"].map(|program| dir.join(format!("{program}_{name}")));
     paths.into_iter().find(|path| path.exists())
 }
 
-/// Has a copy of the primary where there is nothing, ready to start.
+/// Copies the primary's data into an empty member, ready to start.
 pub(super) async fn take(site: &Site) -> io::Result<()> {
     let stream = proxy::open(&site.run, site.database, ConnectionKind::Copy).await?;
     unpack(site, whole(stream.into_std()?)?, "").await
 }
 
-/// Has what a server wrote of itself where there is nothing. `before`: a program that it passes before, and a pipe.
+/// Unpacks a physical copy into an empty member. `before` is a shell filter for the stream, ending in a pipe.
 pub(super) async fn unpack(site: &Site, from: Stdio, before: &str) -> io::Result<()> {
     let new = site.data.join("new");
     for old in [&replay::staging(site), &new, &site.data.join("my")] {
@@ -73,7 +73,7 @@ pub(super) async fn unpack(site: &Site, from: Stdio, before: &str) -> io::Result
     fs::create_dir(&new)?;
     site.own(&new)?;
     site.shell(&format!("{before} mbstream --extract --directory=/data/new"), from, Stdio::null()).await?;
-    // Written last.
+    // The info file is written last, so a copy without it is incomplete.
     if info_file(&new, "info").is_none() {
         return Err(io::Error::other("the copy broke off"));
     }

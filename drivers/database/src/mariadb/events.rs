@@ -17,9 +17,9 @@ use super::{
 };
 
 const ENABLED: &str = "mysql.scp_enabled_events";
-/// Of a row of `mysql.event`.
+/// SQL expression for the key of a row of `mysql.event`.
 const KEY: &str = "UNHEX(SHA1(CONCAT(HEX(db), '.', HEX(name))))";
-/// What `ALTER EVENT` overwrites with the values of its own session.
+/// Columns that `ALTER EVENT` overwrites with the values of its own session.
 const PRESERVED: [&str; 4] = ["sql_mode", "character_set_client", "collation_connection", "db_collation"];
 
 pub(super) fn create_table() -> String {
@@ -44,7 +44,7 @@ fn enable(event: &Line) -> [String; 2] {
 }
 
 impl MariaDb {
-    /// Part of a promotion.
+    /// Resumes scheduled events, as part of a promotion.
     pub(super) async fn resume_events(&self) -> io::Result<()> {
         if Defaults::of(&self.site) == Defaults::Legacy {
             return Ok(());
@@ -63,8 +63,8 @@ impl MariaDb {
         Ok(())
     }
 
-    /// Keeps the scheduler running and the list current. While commits wait for a replica both pause: each run of an event would
-    /// add another waiting thread. Returns whether the scheduler runs and the list is current.
+    /// Keeps the event scheduler running and the list of events current, and returns whether both hold. Both
+    /// pause while commits wait for a replica, because each run of an event would add another waiting thread.
     pub(super) async fn run_events(&self) -> io::Result<bool> {
         if Defaults::of(&self.site) == Defaults::Legacy {
             return Ok(true);

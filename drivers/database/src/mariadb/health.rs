@@ -9,19 +9,19 @@ use super::{
 };
 use crate::engine::ADMIN;
 
-/// The rows below it are written to make a replica acknowledge.
+/// Row that probes write. The rows below it are written to make a replica acknowledge.
 const PROBE_ROW: u32 = 100;
 
 impl MariaDb {
     pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
         let client = Client::new(Way::Socket(socket.into()), self.site.password()).replicated().patient();
         let started_at = tokio::time::Instant::now();
-        // The platform's own user could write all the same.
+        // Check explicitly, because the platform's own user can write even when the engine is read-only.
         if column(&client.one("SELECT @@read_only AS refuses").await?, "refuses") != "0" {
             return Err(io::Error::other("MariaDB is read-only"));
         }
         let statements = [
-            // Ends a probe that queues behind a waiting one.
+            // Time out if this probe is queued behind an earlier probe that waits for a replica.
             "SET innodb_lock_wait_timeout = 3".to_owned(),
             format!("REPLACE INTO {PULSE} VALUES ({PROBE_ROW}, NOW(3))"),
             "SELECT @@last_gtid AS at".to_owned(),
@@ -29,15 +29,15 @@ impl MariaDb {
         let written = client.ask(&statements).await?;
         self.polled().commit_time = started_at.elapsed();
         self.probes.fetch_add(1, Ordering::Relaxed);
-        // A probe alone is no reason for the backup to close a binlog.
+        // Record that only probes were written, so that the backup does not close a binlog just for them.
         let number = written.first().map_or(0, |line| last(column(line, "at")).1.offset);
         let follows_idle = |idle_until: u64| (idle_until + 1 == number).then_some(number);
         let _ = self.idle_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, follows_idle);
         Ok(())
     }
 
-    /// MariaDB has no count of transactions that includes those of autocommit. This one counts each statement's commit, in
-    /// the storage engine and in the binlog.
+    /// Counts transactions. MariaDB has no counter that includes autocommit transactions, so this counts each
+    /// statement's commit, in the storage engine and in the binlog.
     pub(super) async fn count_transactions(&self) -> io::Result<u64> {
         const ENDED: &str =
             "SHOW GLOBAL STATUS LIKE 'Handler_commit'; SHOW GLOBAL STATUS LIKE 'Handler_rollback'";
@@ -45,7 +45,7 @@ impl MariaDb {
         counters.iter().map(|it| column(it, "Value").parse::<u64>().map_err(io::Error::other)).sum()
     }
 
-    /// Far cheaper than a query of `information_schema`.
+    /// Whether a commit waits for a replica. Far cheaper than a query of `information_schema`.
     pub(super) async fn is_any_commit_waiting(&self) -> io::Result<bool> {
         let sessions = self.here.ask(&["SHOW PROCESSLIST".into()]).await?;
         Ok(sessions.iter().any(|session| column(session, "State").starts_with(WAITS_FOR_REPLICA)))

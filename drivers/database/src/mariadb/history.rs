@@ -19,16 +19,17 @@ use crate::{
 
 /// The row of [`PULSE`] that holds the marker for test restores.
 const MARKER_ROW: u32 = 1_000;
-/// While a replica is connected. It may have a slow disk, or be receiving a large transaction.
+/// Acknowledgement timeout while a replica is connected. It may have a slow disk, or be receiving a large
+/// transaction.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
-/// A replica that reconnects is back by then.
+/// Time within which a replica reconnects.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Where the replay of one archived binlog stops.
 #[derive(Clone, Copy)]
 enum Stop {
     Never,
-    /// Before the first transaction of this second or a later one.
+    /// Stops before the first transaction of this second or a later one.
     AtSecond(u64),
     After(u64),
 }
@@ -49,7 +50,8 @@ fn part(name: &str, index: usize) -> Option<u64> {
 }
 
 impl MariaDb {
-    /// Waits for the commits that are waiting for a replica now. A failover may take those back, so they are not archived.
+    /// Waits for the commits that are currently waiting for a replica. They must not be archived before then,
+    /// because a failover may undo them.
     async fn await_acknowledgements(&self) -> io::Result<()> {
         let since = Instant::now();
         while self.is_any_commit_waiting().await? {
@@ -71,7 +73,8 @@ impl MariaDb {
         Ok(())
     }
 
-    /// Applies what is new in a file of `/data/restore`. Returns whether it has a transaction that is excluded.
+    /// Applies the new transactions of a binlog in `/data/restore`. Returns whether it has a transaction
+    /// beyond `stop`.
     async fn apply_archived(&self, log: &str, stop: Stop) -> io::Result<bool> {
         let (signer, applied) = self.applied().await?;
         if part(log, 1).is_some_and(|end| end < applied.offset) {
@@ -113,7 +116,7 @@ impl MariaDb {
         Ok(false)
     }
 
-    /// Flushing a large buffer pool takes as long as it takes.
+    /// Shuts the engine down without a time limit, because flushing a large buffer pool is slow.
     pub(super) async fn shut_down(&self) -> io::Result<()> {
         self.run(&["SHUTDOWN"]).await?;
         self.site.gone().await;
@@ -135,7 +138,8 @@ impl BackupSource for MariaDb {
         let end_of = |files: &[Binlog]| files.last().map_or(0, |open| open.before);
         let mut files = self.binlogs.list().await?;
         if end_of(&files) < applied && self.idle_until.load(Ordering::Relaxed) != applied {
-            // It may queue behind a commit, and polls must not queue behind it.
+            // Use a separate connection: the flush may queue behind a commit, and polls must not queue behind
+            // the flush.
             self.here.separate().ask(&["FLUSH BINARY LOGS".into()]).await?;
             files = self.binlogs.list().await?;
             if end_of(&files) < applied {
@@ -157,7 +161,7 @@ impl BackupSource for MariaDb {
     }
 
     async fn has_backlog(&self) -> io::Result<bool> {
-        // A large transaction is archived when a replica has it.
+        // A large transaction can be archived only after a replica has acknowledged it.
         Ok(self.binlogs.unarchived_bytes() > backlog_bytes(&self.site)
             && self.await_acknowledgements().await.is_ok())
     }
@@ -174,7 +178,7 @@ impl BackupSource for MariaDb {
 
     async fn recover(&self, how: &Recovery) -> io::Result<()> {
         self.here.lift_timeouts();
-        // An interrupted restore starts over, and the shutdown at its end writes everything.
+        // Skip syncs: an interrupted restore starts over, and the final shutdown flushes everything.
         self.launch(&["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=2"]).await?;
         // No archive needs the binlogs that the replay writes.
         self.binlogs.archived.store(u64::MAX, Ordering::Relaxed);
@@ -205,7 +209,7 @@ impl BackupSource for MariaDb {
 
     async fn check(&self) -> io::Result<Option<u32>> {
         self.launch(&[]).await?;
-        // It prints a line for each damaged table.
+        // `mariadb-check` prints a line for each damaged table.
         let check = format!(
             "bad=$(mariadb-check --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --all-databases --check --silent); \
              if [ -n \"$bad\" ]; then echo \"$bad\" >&2; exit 1; fi"

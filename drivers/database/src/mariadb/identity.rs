@@ -20,7 +20,8 @@ impl Identity {
         Self(rand::random::<u32>() | REPLICAS)
     }
 
-    /// Of a primary that goes on where transactions are signed like that. None: there were too many.
+    /// Returns the identity (server id) for the primary that succeeds `last`, or `None` if there have been
+    /// too many primaries.
     pub(super) fn after(last: Self) -> Option<Self> {
         let next = last.timeline() as u32 + 1;
         let random = rand::random::<u32>() % (1 << RANDOM_BITS);
@@ -36,7 +37,8 @@ impl Identity {
     }
 }
 
-/// The last transaction of a list as MariaDB writes them, who signed it, and how far that is. We use one domain: 0.
+/// Parses a MariaDB GTID list, and returns the identity (server id) and position of its last transaction.
+/// Only domain 0 is used.
 pub(super) fn last(transactions: &str) -> (Identity, Position) {
     let parts = transactions.split(',').find_map(|one| one.trim().strip_prefix("0-")?.split_once('-'));
     let parsed = parts.and_then(|(signed, number)| Some((signed.parse().ok()?, number.parse().ok()?)));

@@ -24,17 +24,21 @@ use crate::engine::{ADMIN, write_settings};
 const INDEX: &str = "scp$replay";
 /// InnoDB refreshes `INNODB_TRX` only when nobody has read it for 100 ms.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// An index costs a few scans, so it is not built for a transaction that changes fewer rows.
+/// Query that finds appliers that are scanning a table. An index costs a few scans, so it is not built for a
+/// transaction that changes fewer rows.
 const SCANNING: &str = "
     SELECT ID, DB FROM information_schema.PROCESSLIST JOIN information_schema.INNODB_TRX ON trx_mysql_thread_id = ID
     WHERE USER = 'system user' AND STATE LIKE '%rows_log_event::find_row%' AND trx_rows_modified >= 5
         AND trx_started < NOW() - INTERVAL 1 SECOND";
-/// With four bytes a character, these stay below InnoDB's 3,072 bytes for a key.
+/// Maximum number of columns in an added index. At four bytes a character, the key stays below InnoDB's limit
+/// of 3,072 bytes.
 const COLUMNS_MAX: usize = 8;
 const PREFIX_MAX: u64 = 90;
-/// A crash or a reader's lock can prevent an index. Each attempt discards the applier's progress, so they have to end.
+/// Maximum number of attempts to add an index, which a crash or a reader's lock can prevent. Each attempt
+/// discards the applier's progress.
 const ATTEMPTS_MAX: u32 = 5;
-/// An attempt to drop an index holds up the table's queries while it waits for its lock.
+/// Interval between attempts to drop an index, each of which blocks the table's queries while it waits for
+/// its lock.
 const DROP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When the applier was last checked.
@@ -46,7 +50,7 @@ impl ScanCheck {
     }
 }
 
-/// The statements that end a scan.
+/// The statements that end an applier's table scan.
 struct Remedy {
     database: ResourceId,
     kills: Vec<String>,
@@ -55,9 +59,10 @@ struct Remedy {
 
 impl Remedy {
     async fn apply(self, client: Client, stop: &str) -> io::Result<()> {
-        // A parallel applier would retry the transaction. The next start of the applier resets this.
+        // Disable retries, or a parallel applier would retry the killed transaction. The next start of the
+        // applier resets this.
         client.ask(&["SET GLOBAL slave_transaction_retries = 0".into()]).await?;
-        // A thread may have ended with the one that was killed before it.
+        // Ignore errors, because killing one thread may already have ended the next.
         for kill in self.kills {
             let _ = client.ask(&[kill]).await;
         }
@@ -79,17 +84,17 @@ impl Remedy {
 /// The applier of a replica that follows its primary.
 #[derive(Default)]
 pub(super) struct Applier {
-    /// Since when it has stayed at that position, although more was received.
+    /// The position at which the applier is stuck although more was received, and since when.
     stuck: Option<(Position, Instant)>,
     checked_at: Option<Instant>,
-    /// It is stopped for this task, which adds indexes.
+    /// The task that adds indexes. The applier is stopped while it runs.
     indexing: Option<JoinHandle<io::Result<()>>>,
     /// The indexes stay until this transaction is applied.
     indexed_until: u64,
 }
 
 impl Applier {
-    /// MariaDB reports no lag while the applier is stopped.
+    /// How long the applier has been stuck. MariaDB reports no lag while the applier is stopped.
     pub(super) fn stuck_ms(&self) -> Option<u64> {
         self.stuck.and_then(|(_, since)| since.elapsed().as_millis().try_into().ok())
     }
@@ -104,8 +109,9 @@ impl MariaDb {
         lock(&self.applier)
     }
 
-    /// Ends the scans of a replica that is connected to its primary. It goes on receiving and acknowledging meanwhile, so commits
-    /// do not wait. Returns whether the applier runs, or is stopped only for this.
+    /// Ends the applier's table scans on a replica that is connected to its primary. The replica keeps
+    /// receiving and acknowledging, so commits do not wait. Returns whether the applier runs, or is stopped
+    /// only for this.
     pub(super) async fn tend_applier(&self, replica: &Replica, applied: Position) -> io::Result<bool> {
         let (is_indexed, needs_indexes, is_check_due) = {
             let mut applier = self.applier();
@@ -143,12 +149,14 @@ impl MariaDb {
         Ok(replica.applies)
     }
 
-    /// Counts the attempts for each table, so that a restart does not forget to drop an index.
+    /// Path of the file that counts the attempts for each table, so that a restart does not forget to drop an
+    /// index.
     fn indexed_tables_file(&self) -> PathBuf {
         self.site.data.join("conf/replay-indexes")
     }
 
-    /// A copy may have been taken before its source had dropped an index.
+    /// Records that leftover indexes may exist, because a copy may have been taken before its source dropped
+    /// them.
     pub(super) fn expect_copied_indexes(&self) -> io::Result<()> {
         write_settings(self.indexed_tables_file(), "{}")
     }
@@ -164,12 +172,12 @@ impl MariaDb {
         remedy.apply(self.here.patient(), "STOP SLAVE").await.map(|()| true)
     }
 
-    /// Counts an attempt for each table that it finds.
+    /// Finds a table scan, and counts an attempt for each table involved.
     async fn find_scan(&self) -> io::Result<Option<Remedy>> {
         let noted = fs::read(self.indexed_tables_file()).unwrap_or_default();
         let mut attempts: BTreeMap<String, u32> = serde_json::from_slice(&noted).unwrap_or_default();
         let (mut kills, mut indexes) = (Vec::new(), Vec::new());
-        // Under a large transaction the engine may be slow to answer.
+        // Ignore errors, because the engine may be slow to answer during a large transaction.
         for applier in self.here.ask(&[SCANNING.into()]).await.unwrap_or_default() {
             kills.push(format!("KILL {}", column(&applier, "ID")));
             for (table, parts) in keyless_in_use(&self.here, column(&applier, "DB")).await.unwrap_or_default()
@@ -191,8 +199,8 @@ impl MariaDb {
         Ok(Some(Remedy { database: self.site.database, kills, indexes }))
     }
 
-    /// The engine goes on building an index when the member's role changes or `scpd` restarts. Until it has finished, the index
-    /// can be neither used nor found.
+    /// Waits for index builds in progress, which the engine continues when the member's role changes or
+    /// `scpd` restarts. An unfinished index can be neither used nor found.
     pub(super) async fn wait_for_replay_indexes(&self) -> io::Result<()> {
         while self.applier().is_indexing() {
             sleep(CHECK_INTERVAL).await;
@@ -207,7 +215,7 @@ impl MariaDb {
         Ok(())
     }
 
-    /// For a member that serves or follows, and so needs none.
+    /// Drops leftover indexes, which a member that serves or follows does not need.
     pub(super) async fn drop_leftover_indexes(&self) {
         let tried_at = || lock(&self.index_drop_tried_at);
         let is_due = tried_at().is_none_or(|at| at.elapsed() >= DROP_INTERVAL);
@@ -217,7 +225,8 @@ impl MariaDb {
         }
     }
 
-    /// An index that cannot be dropped now is left to [`Self::drop_leftover_indexes`]: it must not hold up a failover.
+    /// Drops the indexes that were added for replay. An index that cannot be dropped now is left to
+    /// [`Self::drop_leftover_indexes`], so that it does not delay a failover.
     pub(super) async fn drop_replay_indexes(&self) {
         if self.indexed_tables_file().exists()
             && let Err(error) = drop_all(&self.here.patient())
@@ -229,13 +238,15 @@ impl MariaDb {
     }
 }
 
-/// Crash recovery completes an interrupted `ALTER TABLE` and writes it to the binlog, whatever `sql_log_bin` was. The statement
-/// would take the number of the primary's next transaction, which this member would then skip. Recovery does obey the schema filter.
+/// Runs an `ALTER TABLE` that never reaches the binlog. `sql_log_bin` is not enough: crash recovery completes
+/// an interrupted `ALTER TABLE` and logs it regardless, under the number of the primary's next transaction,
+/// which this member would then skip. Recovery does obey the schema filter.
 async fn alter_locally(client: &Client, statement: &str) -> io::Result<()> {
     client.ask(&[format!("USE {UNLOGGED_SCHEMA}"), statement.to_owned()]).await.map(drop)
 }
 
-/// The log may have renamed or copied a table, so the indexes are found by their name.
+/// Drops all indexes that were added for replay. They are found by name, because replay may have renamed or
+/// copied their tables.
 async fn drop_all(client: &Client) -> io::Result<()> {
     let find = format!(
         "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME FROM information_schema.STATISTICS WHERE INDEX_NAME = {}",
@@ -253,7 +264,8 @@ fn qualified(schema: &str, table: &str) -> String {
     format!("{}.{}", quoted_name(schema), quoted_name(table))
 }
 
-/// The tables of a schema that are in use and have neither a key nor this index, each with the parts of an index for it.
+/// Returns a schema's tables that are in use and have neither a key nor a replay index, each with the column
+/// list for such an index.
 async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     for open in
@@ -275,7 +287,7 @@ async fn keyless_in_use(client: &Client, schema: &str) -> io::Result<Vec<(String
     Ok(found)
 }
 
-/// None if the table has a key. MariaDB also shows a unique key without NULLs as `PRI`.
+/// Returns `None` if the table has a key. MariaDB also shows a unique key without NULLs as `PRI`.
 fn index_parts(columns: &[Line]) -> Option<String> {
     if columns.iter().any(|it| column(it, "COLUMN_KEY") == "PRI") {
         return None;

@@ -23,9 +23,10 @@ use crate::{
     reach::connect,
 };
 
-/// A healthy run pauses for a second or two, while it waits for its locks.
+/// Time without progress that counts as a stall. A healthy run pauses for a second or two while it waits for
+/// its locks.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
-/// On a slow disk or an overloaded server it gets up to so many of these periods.
+/// Maximum number of stall periods that are tolerated on a slow disk or an overloaded server.
 const SLOW_PERIODS_MAX: u32 = 15;
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -33,7 +34,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 #[derive(Clone)]
 pub(super) struct PhysicalBackups {
     site: Site,
-    /// The server allows one run at a time. A run that queued there would look stalled.
+    /// Serialises runs. The server allows one at a time, and a run queued there would look stalled.
     turn: Arc<Mutex<()>>,
 }
 
@@ -78,7 +79,8 @@ impl PhysicalBackups {
     }
 }
 
-/// Killing `runc exec` leaves its program running, so a shell inside the sandbox has to do that.
+/// Wraps a command in a shell that kills it when standard input closes, because killing `runc exec` leaves
+/// its program running.
 fn killed_when_stdin_closes(command: &str) -> String {
     format!(
         "exec 3<&0; {command} 3<&- & job=$!

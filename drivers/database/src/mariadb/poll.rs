@@ -22,7 +22,8 @@ use crate::engine::{Engine, Seen};
 
 /// A replica that has not reported for this long does not count as following. An idle one reports every 2 s.
 const FOLLOWED_WITHIN: Duration = Duration::from_millis(3_500);
-/// A replica cannot report while it syncs. It gets the time of so many commits in addition, up to [`SLACK_MAX`].
+/// Extra time for a replica's report, in commit durations and at most [`SLACK_MAX`], because a replica cannot
+/// report while it syncs.
 const SLACK_COMMITS: u32 = 3;
 const SLACK_MAX: Duration = Duration::from_secs(15);
 
@@ -32,7 +33,8 @@ pub(super) struct Polled {
     pub(super) is_read_only: bool,
     /// How long the last successful probe took.
     pub(super) commit_time: Duration,
-    /// The position at which the events were last found in order. Every change of an event moves it.
+    /// The position at which the events were last found correct. Every change of an event advances the
+    /// position.
     events_checked_at: Option<Position>,
     /// The last purge, and the position at its start.
     purge: Option<(Position, JoinHandle<()>)>,
@@ -84,7 +86,7 @@ impl MariaDb {
             _ => false,
         };
         let position = self.received(replica.as_ref()).await?.max(applied);
-        // The position is returned also when the primary is gone.
+        // Ignore errors, so that the position is returned even when the primary is gone.
         if let Some(replica) = replica.filter(|_| is_following)
             && let Ok(answer) = self.inquire(Some(position)).await
             && self.is_to_join(&replica, &answer)
@@ -101,7 +103,8 @@ impl MariaDb {
             let copies = Copies::give(&self.site, self.backups.clone())?;
             *self.copies() = Some(copies);
         }
-        // A replica's last transaction of an earlier primary may be one that this primary lacks.
+        // Count only positions on this timeline, because a replica's last transaction from an earlier primary
+        // may be one that this primary lacks.
         let query = format!(
             "SHOW PROCESSLIST; SELECT node, IF(timeline = {}, position, 0) AS position FROM {FOLLOWERS}
              WHERE at > NOW(3) - INTERVAL {} MICROSECOND",
@@ -113,7 +116,7 @@ impl MariaDb {
         self.tend_sessions(&sessions, &followers).await?;
         let has_waiting_commits = self.has_waiting_commits();
         if has_waiting_commits || self.polled().events_checked_at != Some(position) {
-            // The tenant's events are no reason to replace a primary.
+            // Only log errors, because a tenant's broken events are no reason to replace a primary.
             let is_in_order = self.run_events().await.unwrap_or_else(|error| {
                 tracing::debug!(database = %self.site.database, %error, "the event scheduler was not checked");
                 false

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::engine::{LOOK_EVERY, Site, write_settings};
 
-/// The last scan of the relay logs, valid while their names and sizes stay.
+/// Cached result of the last scan of the relay logs. It is valid while their names and sizes are unchanged.
 #[derive(Default)]
 pub(super) struct Scanned {
     files: Vec<(String, u64)>,
@@ -81,8 +81,9 @@ impl MariaDb {
         ignore_missing(fs::remove_dir_all(&staged))
     }
 
-    /// Before a start. The engine syncs neither `master.info` nor `relay-log.info`, and cannot replicate if a power cut has
-    /// damaged one. Only the relay logs matter, so they are staged and the rest is removed.
+    /// Called before a start. The engine syncs neither `master.info` nor `relay-log.info`, and cannot
+    /// replicate if a power cut has damaged one. Only the relay logs matter, so they are staged and the rest
+    /// is removed.
     pub(super) fn reset_replication_files(&self) -> io::Result<()> {
         let (data, staged) = (self.data(), staging(&self.site));
         if !data.join("master.info").exists() {
@@ -121,7 +122,7 @@ impl MariaDb {
             }
         };
         let applied = applied.await;
-        // Also after an error: an index can be what a later ALTER TABLE fails on.
+        // Drop the indexes after an error too: a later `ALTER TABLE` can fail because of one.
         self.drop_replay_indexes().await;
         applied
     }
@@ -135,9 +136,11 @@ impl MariaDb {
         self.run(&["STOP SLAVE", "RESET SLAVE ALL"]).await?;
         self.install_as_relay_logs(&files[first.file..])?;
         self.run(&[
-            // One event at a time needs the least memory. It may have been lack of memory that ended the engine.
+            // Replay on one thread, which needs the least memory. The engine may have died from lack of
+            // memory.
             "SET GLOBAL slave_parallel_threads = 0, GLOBAL slave_transaction_retries = DEFAULT",
-            // With GTIDs it would delete the files. Without the name of a primary's log, MariaDB 10.11 crashes.
+            // With GTIDs, MariaDB would delete the files. Without the name of a primary's log, MariaDB 10.11
+            // crashes.
             &format!(
                 "CHANGE MASTER TO MASTER_HOST = 'none', MASTER_USE_GTID = no, MASTER_LOG_FILE = 'binlog.000001', \
                  MASTER_LOG_POS = 4, RELAY_LOG_FILE = 'relay.000001', RELAY_LOG_POS = {}",
@@ -149,7 +152,8 @@ impl MariaDb {
     }
 
     fn install_as_relay_logs(&self, files: &[PathBuf]) -> io::Result<()> {
-        // An interrupted attempt may have left some that the engine does not know.
+        // Remove old relay logs first, because an interrupted attempt may have left files that the engine
+        // does not know.
         relay_logs(&self.data()).into_iter().try_for_each(fs::remove_file)?;
         let mut index = String::new();
         for (file, number) in files.iter().zip(1..) {
@@ -160,7 +164,7 @@ impl MariaDb {
         self.site.own(&self.data().join("relay.index"))
     }
 
-    /// Until that transaction is applied, or the thread was stopped to add an index.
+    /// Waits until that transaction is applied, or the thread was stopped to add an index.
     async fn wait_for_sql_thread(&self, number: u64) -> io::Result<()> {
         let mut scans = ScanCheck::new();
         while !self.interrupt_scan(&mut scans).await? {
@@ -171,7 +175,7 @@ impl MariaDb {
                     return Err(io::Error::other(format!("its log cannot be applied: {why}")));
                 }
                 _ if !self.site.is_running() => return Err(self.last_words()),
-                // Under a large transaction the engine may be slow to answer.
+                // Keep waiting, because the engine may be slow to answer during a large transaction.
                 _ => sleep(LOOK_EVERY * 5).await,
             }
         }

@@ -16,36 +16,38 @@ use super::{
 };
 use crate::engine::{ADMIN, LOOK_EVERY, UPSTREAM_PORT, vitals::ReplayProgress};
 
-/// A replica that is to stop first applies what it has. That fails when it makes no progress for this long.
+/// A replica applies all received log before it stops. That fails if the applier makes no progress for this
+/// long.
 const APPLIER_STALLED_AFTER: Duration = Duration::from_secs(4);
 
-/// Commits that wait for this long while nothing arrives here wait for an acknowledgement that was lost.
+/// If commits wait for this long while this replica receives nothing, their acknowledgement was lost.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
-/// Before a connection is recreated once more.
+/// Minimum interval between reconnections.
 const JOIN_EVERY: Duration = Duration::from_secs(5);
-/// A connection takes part of a second, and MariaDB tries again by itself.
+/// Timeout for connecting, which takes a fraction of a second. MariaDB retries by itself.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
-/// The handshake that follows is a dozen queries, which a busy primary answers slowly.
+/// Timeout for the handshake after connecting. It is a dozen queries, to which a busy primary responds
+/// slowly.
 const PREPARED_WITHIN: Duration = Duration::from_secs(30);
 
-/// What a primary says to a replica.
+/// A primary's response to a replica.
 pub(super) struct Answer {
     pub(super) is_asked: bool,
     /// Whether a commit waits for a replica.
     pub(super) is_waiting: bool,
 }
 
-/// Since when the primary has been waiting, with the same bytes received here.
+/// Since when the primary's commits have been waiting while this replica has received no new bytes.
 pub(super) struct Stall {
     since: Instant,
     read_to: String,
 }
 
-/// What a replica says of itself.
+/// The status that a replica reports.
 pub(super) struct Replica {
     pub(super) user: String,
     pub(super) receives: bool,
-    /// It is connected, and has not requested the log yet.
+    /// The replica is connected, and has not requested the log yet.
     is_preparing: bool,
     pub(super) applies: bool,
     pub(super) received: Position,
@@ -77,7 +79,7 @@ impl MariaDb {
         Ok(rows.into_iter().next().map(Replica::from))
     }
 
-    /// Ends to follow, with everything applied that it received.
+    /// Stops following the primary, after applying everything received.
     pub(super) async fn leave(&self) -> io::Result<()> {
         self.wait_for_replay_indexes().await?;
         if self.replica().await?.is_some_and(|it| it.receives) {
@@ -130,9 +132,9 @@ impl MariaDb {
         confirmer(self.site.me)
     }
 
-    /// Whether the connection to the primary is to be recreated. MariaDB 10.11 waits for ever for a replica that came and went
-    /// before it was noticed, until another one comes. Reconnecting discards a transaction that has partly arrived, so it is never
-    /// done while one is arriving.
+    /// Whether to reconnect to the primary. MariaDB 10.11 waits for ever for a replica that connected and
+    /// left unnoticed, until another replica connects. Reconnecting discards a partly received transaction,
+    /// so it is never done while one is arriving.
     pub(super) fn is_to_join(&self, replica: &Replica, answer: &Answer) -> bool {
         let joined = *lock(&self.joined);
         let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
@@ -147,12 +149,12 @@ impl MariaDb {
         answer.is_asked != (replica.user == self.confirmer()) || answer.is_asked && is_stalled && !is_new
     }
 
-    /// Whether it is on its way to the primary. One that starts over all the time does not arrive.
+    /// Whether the replica is still connecting to the primary. One that keeps starting over never arrives.
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
         let joined = *lock(&self.joined);
         let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };
         let is_right = |it: Replica| {
-            // It may have arrived since the caller looked.
+            // The replica may have connected since the caller checked.
             let within = if it.is_preparing || it.receives { PREPARED_WITHIN } else { CONNECTED_WITHIN };
             elapsed <= within && it.applies && answer.is_asked == (it.user == self.confirmer())
         };
@@ -165,7 +167,8 @@ impl MariaDb {
         let password = quoted(&self.site.password());
         self.run(&[
             &format!("SET GLOBAL rpl_semi_sync_slave_enabled = {}", u8::from(confirms)),
-            // Another one for the primary: it would first wait for the end of what it takes for the same.
+            // Use a new server ID. With the old one, the primary would first wait for the previous connection
+            // to end.
             &format!("SET GLOBAL server_id = {}", Identity::replica().0),
             &format!("SET GLOBAL slave_parallel_threads = {APPLIER_THREADS}"),
             "SET GLOBAL slave_transaction_retries = DEFAULT",

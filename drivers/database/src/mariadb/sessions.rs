@@ -19,20 +19,21 @@ use super::{
 };
 use crate::engine::{ADMIN, LOOK_EVERY};
 
-/// A replica that follows has said its word by then.
+/// A replica that is following acknowledges within this time.
 const WORD_WITHIN_MS: u32 = 200;
-/// Before nothing is expected to be written any more.
+/// If sessions wait for this long while nothing is written, they count as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// Each pulse stays in the engine until it is acknowledged, and more than two never get written.
+/// Maximum number of outstanding pulses (writes that prompt a replica to acknowledge). Each stays in the
+/// engine until it is acknowledged, and more than two never get written.
 const PULSES_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Waits {
-    /// What was written last so that a replica says a word.
+    /// The latest write that was issued to make a replica acknowledge.
     pulse: Option<JoinHandle<()>>,
-    /// Since when sessions wait though nothing is written, and how far the primary is.
+    /// Since when sessions have been waiting although nothing is written, and the primary's position.
     since: Option<(Instant, Position)>,
-    /// Since when a replica has reported that position.
+    /// The position that a replica reports, and since when.
     received: Option<(Instant, Position)>,
 }
 
@@ -42,7 +43,8 @@ impl MariaDb {
         (waits.since, waits.received) = (None, None);
     }
 
-    /// Has a replica say its word, if sessions wait for one. Returns the primary's position if any do.
+    /// Prompts a replica to acknowledge, if sessions are waiting for that. Returns the primary's position if
+    /// any are.
     pub(super) async fn look_at_waits(&self) -> io::Result<Option<Position>> {
         let late_ms = u128::from(WORD_WITHIN_MS) + self.slack().as_millis();
         let waiting = format!(
@@ -61,7 +63,7 @@ impl MariaDb {
         if column(&sessions, "may_pulse") == "1" && waits.pulse.as_ref().is_none_or(JoinHandle::is_finished) {
             let client = self.here.replicated();
             waits.pulse = Some(tokio::spawn(async move {
-                // Another row each time: the one before may still be waited for.
+                // Use a different row each time, because a write to the previous one may still be waiting.
                 let _ =
                     client.ask(&[format!("REPLACE INTO {PULSE} VALUES (FLOOR(RAND() * 100), NOW(3))")]).await;
             }));
@@ -71,13 +73,14 @@ impl MariaDb {
         Ok(Some(written))
     }
 
-    /// Whether commits have waited for a while, as of the last look.
+    /// Whether commits have been waiting for a while, as of the last poll.
     pub(super) fn has_waiting_commits(&self) -> bool {
         let waits = lock(&self.waits);
         waits.since.is_some_and(|(since, _)| since.elapsed() > STUCK_AFTER)
     }
 
-    /// Cuts off the clients that wait for a word about what a replica has. They were not told that it is safe, though it is.
+    /// Disconnects clients that still wait for the acknowledgement of transactions that a replica already
+    /// has. Their commits are durable, although the clients never learn that.
     pub(super) async fn release(
         &self,
         written: Option<Position>,
@@ -104,12 +107,13 @@ impl MariaDb {
         self.end_sessions(&format!("State LIKE '{WAITS_FOR_REPLICA}%'")).await
     }
 
-    /// Ends waits for a replica that keep a replica from ever arriving.
+    /// Breaks deadlocks in which sessions that wait for a replica keep any replica from joining.
     ///
-    /// A copy waits for commits, and those wait for a replica, which may be the one that is to be copied. A change of an account
-    /// that outlives [`Self::hurry`] is worse: it holds the grant tables, which `mariabackup` and the next change need first.
-    /// Killing a wait makes the engine report success, which [`ack_guard`](super::ack_guard) keeps from clients. With a replica
-    /// connected, the tenant's commits are only slow.
+    /// A physical copy waits for commits, and those wait for a replica, which may be the member being copied.
+    /// An account change that outlives [`Self::hurry`] is worse: it locks the grant tables, which
+    /// `mariabackup` and the next change need first. Killing a wait makes the engine report success, which
+    /// [`ack_guard`](super::ack_guard) hides from clients. With a replica connected, the tenant's commits are
+    /// only slow.
     pub(super) async fn end_obstacles(&self) -> io::Result<()> {
         let exists =
             |which: &str| format!("EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE {which})");
@@ -124,7 +128,8 @@ impl MariaDb {
         .await
     }
 
-    /// What the platform does for itself waits for no replica: it would stand in the way of asking another one.
+    /// Periodically ends the platform's own statements that wait too long for a replica, because they would
+    /// block switching to another replica.
     pub(super) async fn hurry(&self) {
         let late_ms = (STUCK_AFTER + self.slack()).as_millis();
         let own = format!("User = '{ADMIN}' AND State LIKE '{WAITS_FOR_REPLICA}%' AND TIME_MS > {late_ms}");
@@ -136,7 +141,7 @@ impl MariaDb {
         }
     }
 
-    /// Cuts off those whose word is not asked for any more.
+    /// Disconnects the replicas whose acknowledgement is no longer required.
     pub(super) async fn dismiss(&self, asked: &[String]) -> io::Result<()> {
         let asked: String = asked.iter().map(|name| format!(", {}", quoted(name))).collect();
         self.end_sessions(&format!("User LIKE '{CONFIRMS}%' AND User NOT IN (''{asked})")).await
@@ -145,7 +150,7 @@ impl MariaDb {
     pub(super) async fn end_sessions(&self, which: &str) -> io::Result<()> {
         let which = format!("SELECT ID AS id FROM information_schema.PROCESSLIST WHERE {which}");
         for line in self.here.ask(&[which]).await? {
-            // It may have ended by itself.
+            // The session may have ended by itself.
             let _ = self.run(&[&format!("KILL {}", column(&line, "id"))]).await;
         }
         Ok(())

@@ -10,7 +10,8 @@ use scp_model::database::{
 use super::{MariaDb, client::quoted};
 
 impl MariaDb {
-    /// For sessions that begin afterwards. A setting that fails does not hold up the others.
+    /// Applies the settings for sessions that start afterwards. A setting that fails does not hold up the
+    /// others.
     pub(super) async fn set_globals(&self) -> io::Result<()> {
         let (chosen, mut outcome) = (self.site.valid_settings(Engine::Mysql), Ok(()));
         for setting in settings::all(Engine::Mysql) {
@@ -26,7 +27,7 @@ impl MariaDb {
                 },
             };
             match self.run(&[&format!("SET GLOBAL {} = {value}", setting.name)]).await {
-                // Each further statement would wait as long.
+                // The engine does not respond, so each further statement would wait just as long.
                 Err(error) if self.here.one("SELECT 1").await.is_err() => return Err(error),
                 set => outcome = outcome.and(set),
             }

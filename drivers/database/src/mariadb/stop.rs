@@ -6,9 +6,9 @@ use tokio::time::sleep;
 
 use super::{MariaDb, client::column};
 
-/// Each attempt waits three seconds for the statements that write.
+/// Number of attempts to make the engine read-only. Each waits three seconds for the statements that write.
 const READ_ONLY_ATTEMPTS: u32 = 20;
-/// 16 MiB, which the shutdown writes in a moment.
+/// Maximum number of dirty pages before a shutdown: 16 MiB, which it writes in a moment.
 const DIRTY_PAGES_MAX: u64 = 1_024;
 const FLUSH_POLL: Duration = Duration::from_secs(2);
 
@@ -18,7 +18,8 @@ impl MariaDb {
         if !self.site.is_running() {
             return Ok(());
         }
-        // A change of the role may have interrupted an earlier call, and the engine no longer answers.
+        // Skip this if a shutdown has begun: a role change may have interrupted an earlier call, and the
+        // engine no longer answers.
         if !self.is_shutting_down.load(Ordering::Relaxed) && self.end_writes().await.is_ok() {
             self.is_shutting_down.store(true, Ordering::Relaxed);
             let is_accepted = self.run(&["SHUTDOWN WAIT FOR ALL SLAVES"]).await.is_ok();
@@ -30,7 +31,8 @@ impl MariaDb {
         self.site.end(&[]).await
     }
 
-    /// Fails if commits keep waiting for a replica. A shutdown would complete them; after a kill they are rolled back.
+    /// Stops writes before a shutdown. Fails if commits keep waiting for a replica, because a shutdown would
+    /// complete them, whereas after a kill they are rolled back.
     async fn end_writes(&self) -> io::Result<()> {
         for _ in 0..READ_ONLY_ATTEMPTS {
             let before = self.applied().await?;
@@ -59,7 +61,7 @@ impl MariaDb {
             if dirty <= DIRTY_PAGES_MAX || dirty >= before {
                 return Ok(());
             }
-            // It stays until the restart.
+            // The setting stays in effect until the restart.
             self.run(&["SET GLOBAL innodb_max_dirty_pages_pct_lwm = 0.001"]).await?;
             before = dirty;
             sleep(FLUSH_POLL).await;

@@ -13,12 +13,12 @@ use super::{
 };
 use crate::engine::ADMIN;
 
-/// A database's name where grants are about patterns.
+/// Escapes a database name for `GRANT`, which treats it as a pattern.
 fn pattern(name: &str) -> String {
     name.replace('_', r"\_")
 }
 
-/// In the JSON of an account they are the only texts that begin with a star.
+/// In an account's JSON, verifiers are the only strings that start with an asterisk.
 fn verifiers_in(account: &str) -> BTreeSet<&str> {
     account.split('"').filter(|text| text.starts_with('*')).collect()
 }
@@ -32,7 +32,8 @@ async fn names(client: &Client, statement: &str) -> io::Result<BTreeSet<String>>
         .collect())
 }
 
-/// Has the users and databases that were asked for. It writes what differs and nothing else, as replicas are waited for.
+/// Ensures that the requested users and databases exist. It writes only what differs, because writes wait for
+/// replicas.
 pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<()> {
     let EnsureMember { users, schemas, extensions, .. } = asked;
     let mut changes = Vec::new();
@@ -59,7 +60,7 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
             Some(_) => changes.push(format!("ALTER {account}")),
             None => changes.push(format!("CREATE {account}")),
         }
-        // Without it, a user cannot dump routines that another user defined.
+        // Without this grant, a user cannot dump routines that another user defined.
         if !read_routines.contains(user.as_str()) {
             changes.push(format!("GRANT SELECT ON mysql.proc TO {name}@'%'"));
         }
@@ -69,7 +70,8 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
             }
         }
     }
-    // Views, triggers, routines and events run as the account that defined them. So it stays, with no password that matches.
+    // Keep a removed user's account, with a password that never matches, because views, triggers, routines
+    // and events run as the account that defined them.
     let is_removed = |name: &str| !users.keys().any(|user| user.as_str() == name);
     for (gone, _) in
         known.iter().filter(|(name, account)| is_removed(name) && !verifiers_in(account).is_empty())
@@ -93,7 +95,8 @@ pub(super) async fn settle(client: &Client, asked: &EnsureMember) -> io::Result<
 }
 
 impl MariaDb {
-    /// Knows the replicas whose word is asked for, by names of their own, and no others.
+    /// Creates an account for each replica whose acknowledgement is required, under its own name, and for no
+    /// others.
     pub(super) async fn know_confirmers(&self, asked: &[String]) -> io::Result<()> {
         let known = format!("SELECT User AS name FROM mysql.user WHERE User LIKE '{CONFIRMS}%'");
         let known = names(&self.here, &known).await?;

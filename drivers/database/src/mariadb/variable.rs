@@ -12,12 +12,12 @@ const SECTION_BYTES: usize = 64;
 const SYMBOL_BYTES: usize = 24;
 const SHT_DYNSYM: u64 = 11;
 const AT_ENTRY: u64 = 9;
-/// The tables of `mariadbd` have about one MiB each.
+/// Maximum size of an ELF table that is read. Those of `mariadbd` have about 1 MiB each.
 const TABLE_BYTES_MAX: u64 = 16 << 20;
 
-/// A variable of eight bytes.
+/// An eight-byte variable in the memory of another process.
 pub(super) struct Variable {
-    /// It stays bound to its process: reading fails when that has ended.
+    /// The file stays bound to its process: reading fails once that has exited.
     memory: fs::File,
     address: u64,
 }
@@ -41,7 +41,7 @@ impl Variable {
         variable.value().map(|_| variable)
     }
 
-    /// It waits while the process changes its memory map.
+    /// Reads the value. Blocks while the process changes its memory map.
     pub(super) fn value(&self) -> io::Result<u64> {
         let mut bytes = [0; 8];
         self.memory.read_exact_at(&mut bytes, self.address).map(|()| u64::from_le_bytes(bytes))

@@ -19,14 +19,15 @@ use crate::{
     storage::{self, Disk, Mounted, encrypted, health},
 };
 
-/// Each attempt stops the engine. A change of the database, such as a restart, ends the pause.
+/// Retry delay, because each attempt stops the engine. A change of the database, such as a restart, ends the
+/// pause.
 const RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
 pub(super) struct DiskState {
     pub(super) secrets: watch::Sender<Secrets>,
     pub(super) mounted: Mounted,
-    /// Why it is not converted, or has not grown.
+    /// Why the disk has not been converted or grown.
     pub(super) error: Option<String>,
     /// The database's generation at the last failed attempt, and its time.
     failed: Option<(u64, Instant)>,
@@ -55,7 +56,7 @@ impl DiskState {
 }
 
 impl Member {
-    /// Makes everything on the disk durable. After a failure the next turn mounts the disk again.
+    /// Syncs the member's disk. After a failure, the next iteration of the member's loop remounts the disk.
     pub(super) async fn sync_disk(&mut self) -> io::Result<()> {
         let synced = health::sync(&self.place.paths.mounted(self.place.database)).await;
         self.disk.has_lost_writes |= synced.is_err();
@@ -94,7 +95,8 @@ impl Member {
         if !is_stopped || !converts && !self.disk.is_growth_due {
             return Ok(());
         }
-        // Nothing may write from here on. A copy with an older sequence number would count as stale.
+        // Stop all writers first, because a copy of the disk with an older sequence number would count as
+        // stale.
         (self.keeper, self.standby) = (None, None);
         self.sequence.finish_writing().await;
         self.place.sandboxes.remove(&self.place.sandbox()).await?;

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use super::Member;
 use crate::{place::MemberHome, storage};
 
-/// What a member reports that has to be stopped; none: it is to run.
+/// The status to report if the member has to be stopped; `None` if it should run.
 pub(super) fn reason(place: &MemberHome, role: &Role) -> Option<MemberRun> {
     match role {
         Role::Dormant => Some(MemberRun::Starting),
@@ -37,12 +37,13 @@ pub(super) fn report(
         (fact.generation, fact.revision, fact.run) = (order.generation, order.revision, run)
     });
     if is_new && order.role != Role::Dormant {
-        // A hint: the next observation has it too.
+        // The event may be dropped, because the next observation includes it too.
         let _ = facts.try_send(Fact::Member(said.borrow().clone()));
     }
 }
 
-/// Whether everything is released. `member` is none if this process has not run it.
+/// Stops the member, and returns whether everything is released. `member` is `None` if this process has not
+/// run it.
 pub(super) async fn stop(place: &MemberHome, member: Option<Member>) -> bool {
     if let Some(mut member) = member {
         member.keeper = None;

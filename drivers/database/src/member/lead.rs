@@ -18,15 +18,15 @@ use crate::{
 };
 
 const WARN_PERCENT: u64 = 80;
-/// What is left suffices to write down what is in memory, and to grow.
+/// Usage at which a disk counts as full. The remaining space is enough to flush memory, and to grow the disk.
 const FULL_PERCENT: u64 = 95;
-/// After that they come in though no replica has: they can read.
+/// After this time clients are admitted even if no replica has connected; they can read.
 const CLIENTS_HELD_FOR: Duration = Duration::from_secs(8);
 const REPLICAS_RESTART_WITHIN: Duration = Duration::from_secs(4);
 const RESTARTS_WITHIN: Duration = Duration::from_secs(30);
 
 impl Member {
-    /// Whose word is needed; then clients come in, and then those who follow.
+    /// Sets the required acknowledgements, then admits clients, and then followers.
     pub(super) async fn lead(
         &mut self,
         engine: &dyn Engine,
@@ -54,7 +54,7 @@ impl Member {
         }
         if self.is_to_restart(order, has_followers) || is_update_due || self.is_restart_due(order) {
             tracing::info!(database = %self.place.database, is_update_due, "its primary is restarted");
-            // It only shortens the shutdown.
+            // A failure is harmless: this step only shortens the shutdown.
             let _ = engine.prepare_stop().await;
             self.close_to_clients().await?;
             engine.stop().await?;
@@ -89,7 +89,7 @@ impl Member {
         Ok(MemberRun::Serving { settled: self.settled, warning, level, lost, backup })
     }
 
-    /// The scheduler starts the switchover when the replicas are up to date.
+    /// Requests a switchover, which the scheduler starts when the replicas are up to date.
     fn request_switchover(&mut self, engine: &dyn Engine) {
         if self.is_outdated
             || !(engine.needs_renewal()
@@ -128,7 +128,8 @@ impl Member {
         self.place.admit("write", true)
     }
 
-    /// Takes no new clients and lets those finish that it has. Their commits need replicas, so these are shut out last.
+    /// Stops accepting clients and lets the existing ones finish. Their commits need replicas, so replicas
+    /// are disconnected last.
     pub(super) async fn close_to_clients(&self) -> io::Result<()> {
         if self.place.running().join("write").exists() {
             self.place.admit("write", false)?;
@@ -137,7 +138,7 @@ impl Member {
         self.place.admit("follow", false)
     }
 
-    /// Of those who follow this member.
+    /// The record of this member's followers.
     pub(super) fn followers(&mut self, engine: &dyn Engine) -> &mut Followers {
         let (now, said_at) = (self.now(), self.note().said_at);
         self.followers.get_or_insert_with(|| {
@@ -145,7 +146,8 @@ impl Member {
         })
     }
 
-    /// Replicas restart at once. The primary does when they are back, so that its first clients do not wait for them.
+    /// Whether to restart now. Replicas restart immediately. The primary waits until they are back, so that
+    /// its first clients do not wait for them.
     fn is_to_restart(&mut self, order: &EnsureMember, has_followers: bool) -> bool {
         if self.note().restarts >= order.restarts {
             self.restart_since = None;
@@ -156,7 +158,7 @@ impl Member {
         is_late || since.elapsed() > REPLICAS_RESTART_WITHIN && has_followers
     }
 
-    /// How far backups are, which go on beside everything else.
+    /// Returns the state of the backups, which run in the background.
     async fn back_up(&mut self, order: &EnsureMember) -> (Backup, Option<String>) {
         let wanted = backup::BackupSpec { rehearsal: self.rehearsal(order).await, ..self.backup_spec(order) };
         let (engine, site) = (self.shared_engine(), self.current_site());
@@ -177,7 +179,7 @@ impl Member {
         backup::BackupSpec { members, full_after: order.full_after, rehearsal: None }
     }
 
-    /// Warns early, and stops writes before they do harm.
+    /// Warns early of a filling disk, and stops writes before they cause damage.
     async fn watch_disk(&self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<Option<String>> {
         let seen = rustix::fs::statvfs(self.place.paths.mounted(self.place.database))?;
         let percent = 100 - seen.f_bavail * 100 / seen.f_blocks.max(1);

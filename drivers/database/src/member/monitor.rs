@@ -9,11 +9,12 @@ use tokio::{task::JoinHandle, time::Instant};
 use crate::{engine::Engine, probe::Probe};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-/// While nothing is wrong. A probe costs syncs on every member, and `scpctl status` makes its own.
+/// Probe interval while nothing is wrong. It is long because a probe costs syncs on every member, and
+/// `scpctl status` sends its own probes.
 const STEADY_PROBE_INTERVAL: Duration = Duration::from_secs(20);
-/// After a failed probe, so that the recovery shows soon.
+/// Interval after a failed probe, so that the recovery shows soon.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A failover or a restart interrupts writes for less than this.
+/// Delay before a failure is reported. A failover or a restart interrupts writes for less than this.
 const FAILURE_REPORTED_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ impl Monitor {
         self.health.clone()
     }
 
-    /// Has the next probe start soon, because something may be wrong.
+    /// Schedules the next probe early, because something may be wrong.
     pub(super) fn hurry(&mut self) {
         self.next_at = self.next_at.min(Some(Instant::now() + SAMPLE_INTERVAL));
     }
@@ -51,7 +52,8 @@ impl Monitor {
         });
     }
 
-    /// `disconnected`: for how long the replica has received nothing, which its engine does not count as lag.
+    /// Samples a replica's health. `disconnected` is how long it has received nothing, which its engine does
+    /// not count as lag.
     pub(super) fn poll_replica(&mut self, engine: Arc<dyn Engine>, disconnected: Duration) {
         self.poll(SAMPLE_INTERVAL, async move {
             let behind_ms = engine.activity().await.ok().and_then(|activity| activity.behind_ms);
@@ -69,7 +71,7 @@ impl Monitor {
             self.failing_since = has_failed.then(|| self.failing_since.unwrap_or(began));
             let is_lasting = self.failing_since.is_some_and(|at| at.elapsed() >= FAILURE_REPORTED_AFTER);
             health.write_error.take_if(|_| !is_lasting);
-            // Each change is a Raft entry, and stays in the audit log.
+            // Ignore small changes: each change is a Raft entry, and stays in the audit log.
             if health.lag_s > 0 && health.lag_s.abs_diff(self.health.lag_s) <= (health.lag_s / 8).max(1) {
                 health.lag_s = self.health.lag_s;
             }

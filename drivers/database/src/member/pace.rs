@@ -8,17 +8,19 @@ use scp_host::process;
 use scp_model::{Level, database::Position, fact::MemberRun, op::Role};
 use tokio::{net::unix::pipe::Receiver, time::Instant};
 
-/// While a start or a failover is in progress.
+/// Poll interval while a start or a failover is in progress.
 pub(super) const HURRIED: Duration = Duration::from_millis(20);
-/// When that has taken longer than [`HURRIED_FOR`]: polls would only slow the server down further.
+/// Poll interval once a start or failover has taken longer than [`HURRIED_FOR`]: faster polls would only slow
+/// the server down further.
 const WAITING: Duration = Duration::from_millis(100);
 const HURRIED_FOR: Duration = Duration::from_secs(10);
 const BUSY: Duration = Duration::from_millis(250);
-/// While the log does not grow.
+/// Poll interval while the log does not grow.
 const IDLE: Duration = Duration::from_secs(2);
-/// The same while a primary may run release 0.3, whose MariaDB needs a replica's report every 1.5 s.
+/// Interval of an idle member while a primary may run release 0.3, whose MariaDB needs a replica's report
+/// every 1.5 s.
 const IDLE_BESIDE_0_3: Duration = Duration::from_secs(1);
-/// A member is steady when its order has not changed, and nothing has been wrong, for this long.
+/// A member is steady when its configuration has not changed, and nothing has been wrong, for this long.
 const STEADY_AFTER: Duration = Duration::from_secs(5);
 /// How often a steady member's disk, sandbox, settings and program are checked.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(5);
@@ -49,7 +51,8 @@ impl Pace {
         self.disturbed_at.elapsed() >= STEADY_AFTER
     }
 
-    /// Whether this turn checks more than the engine. The caller must then do that.
+    /// Whether the slower checks are due in this iteration, in addition to the engine poll. If so, the caller
+    /// must run them.
     pub(super) fn begin_inspection(&mut self) -> bool {
         let is_due = !self.is_steady() || self.inspected_at.elapsed() >= INSPECTION_INTERVAL;
         if is_due {
@@ -83,7 +86,7 @@ impl Pace {
 pub(super) struct ExitWatch(Option<Receiver>);
 
 impl ExitWatch {
-    /// Returns once for each process that the pid file names.
+    /// Waits for the engine's exit. Returns once for each process that the pid file names.
     pub(super) async fn exited(&mut self, pid: &Path) {
         if self.0.is_none() {
             let process = process::find(pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());

@@ -9,7 +9,8 @@ use tokio::{task::spawn_blocking, time::Instant};
 use super::Member;
 use crate::version::{Programs, Sources};
 
-/// Fetching and unpacking a root takes seconds, and minutes on a busy server with a slow link.
+/// How long to wait for the engine's root file system. Fetching and unpacking it takes seconds, or minutes on
+/// a busy server with a slow link.
 const ROOT_AWAITED_FOR: Duration = Duration::from_secs(300);
 
 fn revision(root: &Root) -> Option<Digest> {
@@ -22,7 +23,8 @@ impl Member {
         Ok(spawn_blocking(move || Sources::find(&links, engine, &major)).await?)
     }
 
-    /// The programs for an engine that starts now. The error is of the kind `WouldBlock` while they are expected.
+    /// Finds the programs with which to start the engine. Fails with `WouldBlock` while they are still being
+    /// fetched.
     pub(super) async fn find_programs(
         &mut self,
         order: &EnsureMember,
@@ -42,7 +44,7 @@ impl Member {
         Err(io::Error::new(if is_late { io::ErrorKind::NotFound } else { io::ErrorKind::WouldBlock }, why))
     }
 
-    /// Whether the engine cannot start only because its root is still on its way.
+    /// Whether the engine cannot start only because its root is still being fetched.
     pub(super) fn is_root_expected(&self) -> bool {
         self.awaits_root_since.is_some_and(|since| since.elapsed() <= ROOT_AWAITED_FOR)
     }
@@ -54,7 +56,8 @@ impl Member {
         Programs { version: version.unwrap_or_else(|| order.version.clone()), root }
     }
 
-    /// Notes whether the revision that the order names is here and not the one that runs, and whether the member can use it.
+    /// Records whether the node has a requested revision other than the running one, and whether the member
+    /// can use it.
     pub(super) async fn check_for_update(&mut self, order: &EnsureMember) {
         let running = self.site.as_ref().and_then(|site| revision(&site.programs.root));
         let wanted = order.update_to.filter(|wanted| running != Some(*wanted));

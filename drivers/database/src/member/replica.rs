@@ -23,27 +23,28 @@ use crate::{
 
 /// A replica that neither follows nor replays for this long has diverged from its primary.
 const DIVERGED_AFTER: Duration = Duration::from_secs(15);
-/// The same for a replica whose data would be needed if the primary were lost now.
+/// Like `DIVERGED_AFTER`, for a replica whose data would be needed if the primary were lost now.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);
 /// A replica gets this long to connect to a primary that is known to answer.
 const LAST_CHANCE: Duration = Duration::from_secs(5);
-/// A replica that cannot follow looks connected for a moment at each attempt.
+/// How long a replica must stay connected to count as following. One that cannot follow looks connected for a
+/// moment at each attempt.
 const STEADY_AFTER: Duration = Duration::from_millis(500);
 /// A step that takes longer does not count towards the time for which a replica is stuck.
 const SLOW_STEP: Duration = Duration::from_secs(1);
 const FETCH_RETRY: Duration = Duration::from_secs(2);
-/// No further attempt to set transactions aside starts after this, once the primary answers.
+/// Once the primary responds, no further attempt to save diverged transactions starts after this time.
 const ASIDE_WITHIN: Duration = Duration::from_secs(20);
 
-/// A replica that should follow its primary, and does not.
+/// Tracks a replica that should be following its primary, but is not.
 pub(super) struct Outage {
     pub(super) since: Instant,
-    /// How far it has replayed, and since when.
+    /// The position up to which the replica has replayed, and since when it has been there.
     progress: (u64, Instant),
     connected_since: Option<Instant>,
     /// When the primary answered, after the replica had been stuck for too long.
     primary_seen_at: Option<Instant>,
-    /// The first of the logs that it got from the archive last; none if the last attempt failed.
+    /// The first of the logs last supplied from the archive, or `None` if the last attempt failed.
     supplied: Option<String>,
     fetch_at: Instant,
 }
@@ -68,7 +69,7 @@ impl Outage {
         }
     }
 
-    /// Whether only a new copy helps. `patience`: how long the replica may be stuck.
+    /// Whether only a new copy can help. `patience` is how long the replica may be stuck.
     async fn is_final(&mut self, engine: &dyn Engine, patience: Duration) -> bool {
         if let Ok(Replay { offset, has_read_all }) = engine.replay().await
             && (!has_read_all || offset != self.progress.0)
@@ -117,7 +118,8 @@ impl Member {
         self.monitor.poll_replica(shared, disconnected.unwrap_or_default());
         let seen = match engine.look().await {
             Err(_) if engine.lacks_log() => Seen { is_replica: true, ..Seen::default() },
-            // `scpctl db restart` is the remedy for an engine that accepts connections, but never answers.
+            // Restart the engine here, because `scpctl db restart` must also work on an engine that accepts
+            // connections but never answers.
             Err(_) if self.note().restarts < order.restarts => {
                 engine.stop().await?;
                 return Ok(MemberRun::Starting);
@@ -134,7 +136,7 @@ impl Member {
         if seen.is_following {
             return self.follow(engine, order, &seen).await;
         }
-        // It may have diverged, and then its log must not be archived.
+        // The member may have diverged, and then its log must not be archived.
         self.standby = None;
         self.supply_archived_logs(engine).await;
         let outage = self.outage.get_or_insert_with(Outage::new);
@@ -152,7 +154,8 @@ impl Member {
         }
     }
 
-    /// If the archive lacks the logs too, the outage becomes final.
+    /// Supplies missing logs from the archive. If the archive lacks them too, only a new copy of the primary
+    /// can help.
     async fn supply_archived_logs(&mut self, engine: &dyn Engine) {
         let outage = self.outage.get_or_insert_with(Outage::new);
         let (Some(logs), Some(site)) = (engine.missing_logs(), &self.site) else { return };
@@ -173,7 +176,7 @@ impl Member {
         }
     }
 
-    /// A replica that is connected to its primary.
+    /// Handles a replica that is connected to its primary.
     async fn follow(
         &mut self,
         engine: &dyn Engine,
@@ -193,7 +196,7 @@ impl Member {
         self.is_outdated = is_replaced || self.has_new_root;
         if is_asked || is_replaced && self.place.is_turn_to_restart() {
             tracing::info!(database = %self.place.database, is_asked, "its engine is restarted");
-            // It only shortens the shutdown.
+            // A failure is harmless: this step only shortens the shutdown.
             let _ = engine.prepare_stop().await;
             engine.stop().await?;
             return Ok(MemberRun::Starting);
@@ -228,7 +231,8 @@ impl Member {
         self.keep(|note| (note.was_primary, note.is_rewinding) = (false, false))
     }
 
-    /// Nobody was told that what it has alone is safe, so it does not wait for ever until that can be read.
+    /// Saves a former primary's diverged transactions. It gives up eventually if they cannot be read, because
+    /// no client got an acknowledgement for them.
     async fn set_aside(&self, engine: &dyn Engine) -> io::Result<()> {
         let site = self.site.as_ref().expect("a member that is prepared has its site");
         let (vitals, database) = (Vitals { pid: site.sandbox_pid(), ..site.vitals() }, site.database);
@@ -257,7 +261,7 @@ impl Member {
 
     async fn copy(&mut self, engine: &dyn Engine, order: &EnsureMember, reason: &str) -> io::Result<()> {
         if self.note().is_made {
-            // What is here may be all that is left.
+            // Check that the primary is reachable first: the local data may be all that is left.
             engine.reach().await?;
             tracing::warn!(database = %self.place.database, reason, "a member is copied from the primary again");
         }
@@ -311,7 +315,7 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         self.has_read_log = true;
-        // Once more: what was on its way when it ended to follow is in.
+        // Read again, to include what was in flight when replication stopped.
         let seen = engine.look().await?;
         Ok(MemberRun::Halted(self.position(&seen)))
     }

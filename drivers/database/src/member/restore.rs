@@ -14,9 +14,10 @@ use crate::{
     secrets::Secrets,
 };
 
-/// An operation waits for a restore from fetched files, and needs a final outcome.
+/// Maximum number of attempts at a restore from fetched files. An operation waits for it, and needs a final
+/// outcome.
 const ATTEMPTS: u32 = 4;
-/// The attempts together outlast a restart of the server that has the files.
+/// Delay between attempts, which together outlast a restart of the server that has the files.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 impl Member {
@@ -27,7 +28,8 @@ impl Member {
                 Err(error) if order.is_restoring => error.to_string(),
                 outcome => return outcome,
             };
-            // The usual remedy names the source database, and fetched files have none.
+            // Strip the usual advice from the error: it refers to the source database, and fetched files have
+            // none.
             let cause = error.split(". Delete this database").next().unwrap_or_default();
             if cause.starts_with(RESTORE_REFUSED) {
                 return Err(io::Error::other(cause));

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::place::MemberHome;
 
-/// Runs a member until its orders end.
+/// Runs a member until its channel of requests closes.
 pub(super) async fn run(
     place: MemberHome,
     mut orders: watch::Receiver<Arc<EnsureMember>>,
@@ -44,7 +44,8 @@ pub(super) async fn run(
         if !Arc::ptr_eq(&previous, &order) {
             member.pace.disturb();
         }
-        // Another order for the same role stays unseen in `orders`, and ends the next pause.
+        // Watch a clone, so that a new request for the same role stays unseen in `orders`, and cuts the next
+        // pause short.
         let mut roles = orders.clone();
         let turn = tokio::select! {
             turn = member.turn(&order) => Some(turn),
@@ -56,7 +57,8 @@ pub(super) async fn run(
         tells.engine.send_replace(member.engine.clone());
         let run = match turn {
             None => continue,
-            // An engine answers polls from its memory.
+            // A successful poll does not prove that the disk works, because the engine answers polls from
+            // memory.
             Some(Ok(_)) if is_disk_hung.load(Ordering::Relaxed) => MemberRun::Failing(DISK_HANGS.into()),
             Some(turn) => turn.unwrap_or_else(|error| MemberRun::Failing(error.to_string())),
         };
@@ -82,7 +84,8 @@ fn report(member: &Member, order: &EnsureMember, run: MemberRun, Tells { facts, 
     let (sequence, health) = (member.sequence.reported(), member.health());
     let fact = MemberFact { database, epoch, generation, revision, run, sequence, health };
     let is_new = said.send_replace(fact.clone()) != fact;
-    // A failover waits for a halted member, and the agent may have got an older answer to an op afterwards.
+    // Always repeat the report of a halted member: a failover waits for it, and the agent may since have
+    // received an older answer to an op.
     if (is_new || matches!(fact.run, MemberRun::Halted(_))) && facts.try_send(Fact::Member(fact)).is_err() {
         tracing::debug!(%database, "a member's report waits for the next observation");
     }

@@ -50,7 +50,8 @@ impl Sequence {
         self.proof.reported()
     }
 
-    /// Learns the highest number that the other members have stored. It waits for those whose nodes are up.
+    /// Queries the other members for the highest sequence number that they have stored. Waits for members
+    /// whose nodes are up.
     pub(super) async fn recall(
         &mut self,
         witnesses: &Witnesses,
@@ -66,7 +67,8 @@ impl Sequence {
         }
     }
 
-    /// Whether the disk has a lower number than it once had. `in_state` is the number that the state has.
+    /// Whether the disk has a lower sequence number than it once had. `in_state` is the number in the
+    /// replicated state.
     pub(super) fn is_stale(&mut self, in_state: u64) -> io::Result<bool> {
         Ok(self.proof.is_stale(read(&self.file)?, in_state))
     }
@@ -91,7 +93,8 @@ impl Sequence {
         Ok(())
     }
 
-    /// Raises the number in the background if the member's log has grown. Only for data that is not stale.
+    /// Raises the sequence number in the background if the member's log has grown. Must not be called for
+    /// stale data.
     pub(super) fn advance(&mut self, position: Position, witnesses: Witnesses) {
         if let Some(writing) = &mut self.writing {
             let Some(written) = writing.now_or_never() else { return };
@@ -106,7 +109,8 @@ impl Sequence {
             let raised = raise(self.file.clone(), self.proof.durable());
             self.writing = Some(tokio::spawn(async move {
                 let number = raised.await?;
-                // A member that is down does not delay the next number.
+                // Send in the background, so that a member that is down does not delay the next sequence
+                // number.
                 tokio::spawn(async move { witnesses.exchange(number).await });
                 Ok(number)
             }));
@@ -118,7 +122,7 @@ async fn raise(path: PathBuf, durable: u64) -> io::Result<u64> {
     let written = spawn_blocking(move || {
         let now_ms = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or_default();
         let number = next_number(read(&path)?, durable, now_ms);
-        // In place, so that it works on a full disk. A write within one sector is atomic.
+        // Write in place, so that it works on a full disk. A write within one sector is atomic.
         let file = open(&path, OFlags::WRONLY | OFlags::CREATE)?;
         file.write_all_at(&number.to_be_bytes(), 0)?;
         file.sync_all()?;
@@ -127,7 +131,7 @@ async fn raise(path: PathBuf, durable: u64) -> io::Result<u64> {
     written.await?
 }
 
-/// The engine owns the directory, and could put a link or a pipe there.
+/// Opens the file defensively, because the engine owns the directory and could put a link or a pipe there.
 fn open(path: &Path, access: OFlags) -> io::Result<File> {
     let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())

@@ -7,13 +7,14 @@ use scp_model::op::EnsureMember;
 use super::Member;
 use crate::{engine::Engine, witness::Witnesses};
 
-/// With this file in a member's directory, an administrator has stale data used all the same.
+/// With this file in a member's directory, an administrator forces stale data to be used.
 const ACCEPT_STALE: &str = "accept-older-data";
 
 impl Member {
     /// Stops the engine if its data is stale.
     pub(super) async fn verify_data(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<()> {
-        // An engine that runs has had its data in use all the time.
+        // Query the other members only if the engine is stopped, because a running engine has had its data in
+        // use all the time.
         if !self.has_recalled && !engine.is_running() {
             let (witnesses, nodes) = (self.witnesses(order), self.place.vaults.nodes.clone());
             let is_up = |node| {
@@ -24,7 +25,7 @@ impl Member {
         }
         self.has_recalled = true;
         self.is_stale = self.sequence.is_stale(order.sequence)? && self.note().is_made;
-        // It counts once, and only for data that is stale now.
+        // The marker counts only once, and only for data that is stale now.
         let is_accepted = fs::remove_file(self.place.dir().join(ACCEPT_STALE)).is_ok();
         if self.is_stale && is_accepted {
             tracing::warn!(database = %self.place.database, "an administrator accepted a member's older data");
@@ -45,7 +46,7 @@ impl Member {
         }
     }
 
-    /// Fails unless the member has all that it has acknowledged.
+    /// Fails unless the member still has all the data that it has acknowledged.
     pub(super) fn require_data(&mut self, order: &EnsureMember) -> io::Result<()> {
         if !self.note().is_made || self.note().is_rewinding || self.has_former_data(order) {
             return Err(io::Error::other("its data is missing or incomplete, so it cannot be the primary"));

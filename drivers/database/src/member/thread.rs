@@ -19,10 +19,10 @@ use crate::{place::MemberHome, storage::health};
 pub(super) const DISK_HANGS: &str = "its disk has completed no request for a minute";
 const CLEANUP_POLL: Duration = Duration::from_secs(1);
 
-/// The member runs until this is dropped. Its engine keeps running.
+/// The thread that runs a member until this is dropped. The engine keeps running afterwards.
 pub(crate) struct MemberThread {
     member: AbortHandle,
-    /// On the caller's runtime, because the member's thread may be waiting for the disk.
+    /// Runs on the caller's runtime, because the member's thread may be waiting for the disk.
     disk_watch: AbortHandle,
 }
 
@@ -65,7 +65,8 @@ impl MemberThread {
     }
 }
 
-/// Dropping a runtime in the usual way panics inside another one, as it would if its thread could not be created.
+/// A runtime that can be dropped inside another one, as happens if its thread cannot be created. A normal
+/// drop would panic there.
 struct OwnRuntime(Option<runtime::Runtime>);
 
 impl Drop for OwnRuntime {
@@ -84,7 +85,7 @@ fn spawn(work: impl Future<Output = ()> + Send + 'static) -> io::Result<AbortHan
         let runtime = own.0.as_ref().expect("only a drop takes the runtime");
         runtime.block_on(async {
             drop(task.await);
-            // A test restore, for example, cleans up after its member has gone.
+            // Wait for remaining tasks. A test restore, for example, cleans up after its member is gone.
             while runtime.metrics().num_alive_tasks() > 0 {
                 sleep(CLEANUP_POLL).await;
             }

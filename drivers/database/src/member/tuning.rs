@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::Instant};
 use super::Member;
 use crate::engine::Engine;
 
-/// What a PostgreSQL replica needs also depends on its primary.
+/// Check periodically, because what a PostgreSQL replica needs also depends on its primary.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -24,7 +24,7 @@ pub(super) struct Tuning {
     /// The generation whose settings were applied last.
     pub(super) configured: u64,
     pub(super) needs_restart: bool,
-    /// Why they cannot be applied.
+    /// Why the settings cannot be applied.
     pub(super) error: Option<String>,
     /// The engine's process and the generation of the last attempt, and its time.
     checked: Option<(Pid, u64, Instant)>,
@@ -34,7 +34,7 @@ pub(super) struct Tuning {
 }
 
 impl Member {
-    /// Of an engine that runs. A setting that it refuses is no reason to stop serving.
+    /// Applies the settings to a running engine. A setting that it refuses is no reason to stop serving.
     pub(super) async fn tune(&mut self, engine: &dyn Engine, order: &EnsureMember) {
         if self.pace.is_steady() && self.tuning.checked.is_some_and(|(.., at)| at.elapsed() < STEADY_INTERVAL)
         {
@@ -53,7 +53,7 @@ impl Member {
             });
         }
         let needs_restart = engine.needs_restart().await;
-        // A primary with replicas restarts for a new root by a switchover.
+        // A primary with replicas does not restart for a new root file system; it uses a switchover instead.
         let has_new_root =
             self.has_new_root && (order.peers.is_empty() || !matches!(order.role, Role::Primary { .. }));
         let tuning = &mut self.tuning;

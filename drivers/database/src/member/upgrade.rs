@@ -32,7 +32,8 @@ fn converting(order: &EnsureMember) -> Option<&Upgrade> {
 }
 
 impl Member {
-    /// Brings the note in line with the order. It comes before all else in a turn, because it decides which engine may start.
+    /// Updates the member's persistent record to the requested version. It runs first in each iteration,
+    /// because it decides which engine may start.
     pub(super) fn settle_version(&mut self, order: &EnsureMember) -> io::Result<()> {
         let is_primary = matches!(order.role, Role::Primary { .. });
         let is_committed = |it: &Conversion| it.is_done && it.archived_until.plus_ms(1) == order.period_since;
@@ -52,13 +53,14 @@ impl Member {
         self.keep(|note| (note.version, note.period_since) = (order.version.clone(), order.period_since))
     }
 
-    /// Whether its data is from before a conversion that another member made.
+    /// Whether this member's data predates a version conversion that another member made.
     pub(super) fn has_former_data(&mut self, order: &EnsureMember) -> bool {
         let note = self.note();
         note.is_made && (note.period_since != order.period_since || note.version != order.version)
     }
 
-    /// Its engine must not follow the converted primary, and its sandbox needs the programs of the new version.
+    /// Stops the engine of the former version, because it must not follow the converted primary, and the
+    /// sandbox needs the new version's programs.
     pub(super) async fn stop_former_engine(&mut self, order: &EnsureMember) -> io::Result<()> {
         if scp_host::process::find(&self.place.running().join("engine.pid")).is_none() {
             return Ok(());
@@ -91,18 +93,18 @@ impl Member {
         }
     }
 
-    /// Returns the end of the former version's backups.
+    /// Converts the data to the new version. Returns the time at which the former version's backups end.
     async fn convert(&mut self, order: &EnsureMember, upgrade: &Upgrade) -> io::Result<Timestamp> {
         self.require_data(order)?;
         conversion::check_space(&self.current_site())?;
         let (target, engine) = (self.await_programs(order, &upgrade.to).await?, self.shared_engine());
         tracing::info!(database = %order.database, to = upgrade.to, "its primary stops for a conversion");
-        // It only shortens the shutdown.
+        // A failure is harmless: this step only shortens the shutdown.
         let _ = engine.prepare_stop().await;
         self.close_to_clients().await?;
         (self.keeper, self.watchdog) = (None, None);
         engine.stop().await?;
-        // No session is left that could write after the last log is archived.
+        // Restart the engine, so that no session is left that could write after the last log is archived.
         self.start(&*engine, order, Mode::Primary).await?;
         let (site, vaults) = (self.current_site(), self.place.vaults.clone());
         let archived =
@@ -151,7 +153,7 @@ impl Member {
         self.inspect(order).await
     }
 
-    /// Replaces the data with the end of a period of the database's own backups.
+    /// Restores the member's data from the database's own backups, to the end of a backup period.
     async fn restore_in_place(
         &mut self,
         order: &EnsureMember,
@@ -168,7 +170,8 @@ impl Member {
         let vaults = backup::Vaults { is_paced: false, ..self.place.vaults.clone() };
         let restored =
             backup::restore(&vaults, &from, keys, &*engine_of(order.engine, site), &password, &logs).await;
-        // The usual remedy is for a new database. Deleting this one would delete its backups.
+        // Strip the usual advice, which is meant for a new database: deleting this database would delete its
+        // backups.
         restored.map_err(|error| match error.to_string().split_once(" Delete this database") {
             Some((cause, _)) => io::Error::other(format!(
                 "{cause} Keep this database, and restore its backups as another: scpctl db restore {of} --storage {}MiB",
@@ -178,7 +181,7 @@ impl Member {
         })
     }
 
-    /// The rehearsal that is due, once its target is on this node.
+    /// Returns the upgrade rehearsal that is due, once the target version's programs are on this node.
     pub(super) async fn rehearsal(&mut self, order: &EnsureMember) -> Option<Rehearsal> {
         let upgrade = order.upgrade.as_ref().filter(|it| it.phase == UpgradePhase::Rehearsing)?;
         let found = self.find_programs(order, &upgrade.to).await;

@@ -22,10 +22,11 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// A failover comes first. Checks are counted, and not time: time in which the whole server stood still counts once.
+/// Number of failed checks after which an engine counts as hung, late enough that a failover comes first.
+/// Checks are counted instead of time, so that a stall of the whole server counts once.
 const HUNG_AFTER_CHECKS: u32 = 4;
 
-/// Watches until it is dropped.
+/// Task that watches an engine until it is dropped.
 pub(super) struct Watchdog(AbortHandle);
 
 impl Drop for Watchdog {
@@ -49,7 +50,7 @@ impl Watchdog {
     }
 }
 
-/// How often the main thread of a process has left the processor.
+/// The number of context switches of a process's main thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Progress {
     pid: Pid,
@@ -66,21 +67,22 @@ impl Progress {
     }
 }
 
-/// Connects to an engine, which makes its main thread run. None if it is known to be well, or does not listen because it is
-/// starting or stopping.
+/// Connects to an engine, which makes its main thread run. Returns `None` if the engine is known to be
+/// healthy, or does not listen because it is starting or stopping.
 async fn inspect(engine: &dyn Engine, site: &Site, kind: database::Engine) -> Option<Progress> {
     let pid = process::find(&site.pid)?;
     let is_well = match kind {
-        // It logs each connection without a login.
+        // Use a query for MariaDB, because it logs every connection that does not log in.
         database::Engine::Mysql => matches!(timeout(TIMEOUT, engine.transactions()).await, Ok(Ok(_))),
-        // An open session is a process of its own, which answers even if the postmaster hangs.
+        // A query proves nothing for PostgreSQL: each session is its own process, which answers even if the
+        // postmaster hangs.
         database::Engine::Postgres => false,
     };
     // A thread that waits for a processor or the disk is slow, and a new engine would be no faster.
     if is_well || matches!(thread_state(pid.as_raw_nonzero()), Some('R' | 'D')) {
         return None;
     }
-    // The kernel completes the connection, until too many are waiting.
+    // Even for a hung engine, the kernel completes the connection until the listen backlog is full.
     match timeout(TIMEOUT, reach::connect(pid, (Ipv4Addr::LOCALHOST, kind.port()).into())).await {
         Ok(Err(_)) => None,
         Ok(Ok(_)) | Err(_) => Progress::of(pid),

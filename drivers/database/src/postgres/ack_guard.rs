@@ -26,23 +26,23 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{engine::Site, paths::running, reach::Stream};
 
-/// The time, and for a session the address and port of its client.
+/// Prefix of log lines: the time, and for a session its client's address and port.
 pub(super) const LOG_LINE_PREFIX: &str = "%m %q%r ";
-/// In a member's runtime directory.
+/// Name of the link in a member's runtime directory.
 const LOG_LINK: &str = "ack-guard-log";
-/// The field of the warning by which the proxy recognises it.
+/// The field by which the proxy recognises the warning about a cancelled wait for a replica.
 const WARNING_FIELD: &[u8] = b"\0RSyncRepWaitForLSN\0";
-/// A statement in the log can be of any length.
+/// Maximum length of a log line that is read. A logged statement can be of any length.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 static CANCELLED: LazyLock<Regex> = LazyLock::new(|| {
     let line = r"(?-u)127\.0\.0\.1\((\d+)\) WARNING:  canceling wait for synchronous replication";
     Regex::new(line).expect("the pattern is valid")
 });
-/// Those that connections are using, by their paths.
+/// The logs that connections are using, keyed by path.
 static LOGS: Mutex<BTreeMap<PathBuf, Weak<Mutex<Log>>>> = Mutex::new(BTreeMap::new());
 
-/// Has new connections to this member guarded.
+/// Enables the guard for new connections to this member.
 pub(super) fn enable(site: &Site) -> io::Result<()> {
     let link = running(&site.run, site.database).join(LOG_LINK);
     if fs::read_link(&link).is_ok_and(|before| before == site.log) {
@@ -52,7 +52,7 @@ pub(super) fn enable(site: &Site) -> io::Result<()> {
     symlink(&site.log, link)
 }
 
-/// Guards a client's connection from that local port to the member with that runtime directory, if it is PostgreSQL.
+/// If the member in `dir` is PostgreSQL, guards the client connection that comes from the local port `port`.
 pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
     let Some(path) = found(fs::read_link(dir.join(LOG_LINK)))? else { return Ok(engine) };
     let mut logs = lock(&LOGS);
@@ -62,18 +62,18 @@ pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Resul
         None => Arc::new(Mutex::new(Log::open(&path)?)),
     };
     logs.insert(path, Arc::downgrade(&log));
-    // An earlier connection may have had this port.
+    // Clear any stale entry, because an earlier connection may have used the same port.
     lock(&log).cancelled()?.remove(&port);
     Ok(Box::new(Guarded { engine, log, port }))
 }
 
 struct Log {
     file: fs::File,
-    /// Where [`engine_log`](crate::engine_log) moves its start.
+    /// The file to which [`engine_log`](crate::engine_log) moves the start of the log.
     rotated: PathBuf,
-    /// So much has been read.
+    /// Number of bytes read so far.
     offset: u64,
-    /// The ports of the connections whose wait was cancelled.
+    /// The ports of the connections whose wait for a replica was cancelled.
     cancelled: BTreeSet<u16>,
 }
 
@@ -127,7 +127,7 @@ struct Guarded {
 impl Guarded {
     fn check(&self, answer: &[u8]) -> io::Result<()> {
         let is_cancelled = lock(&self.log).cancelled()?.contains(&self.port);
-        // With the warning, the proxy ends the session and tells the client why.
+        // Let a response with the warning through: the proxy then ends the session and tells the client why.
         if is_cancelled && !answer.windows(WARNING_FIELD.len()).any(|bytes| bytes == WARNING_FIELD) {
             return Err(io::Error::other("a commit's wait for a replica was cancelled"));
         }

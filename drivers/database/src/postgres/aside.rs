@@ -9,8 +9,8 @@ use crate::engine::{ADMIN, LeftOver, Log, UPSTREAM_PORT, moment};
 
 const SEGMENT_BITS: u32 = 24;
 
-/// Prints how many transactions there are, and when the first of them was. The probe's writes do not count: they are those to the
-/// database `postgres`, whose OID is 5.
+/// Script that prints the number of diverged transactions, and the time of the first. Probe writes do not
+/// count; they go to the database `postgres`, whose OID is 5.
 const COUNT: &str = r#"
     { id = $0; sub(/.*, tx: */, "", id); sub(/,.*/, "", id) }
     / rel 1663\/5\// { is_probe[id] = 1 }
@@ -19,7 +19,7 @@ const COUNT: &str = r#"
 "#;
 const PLACE: &str = "s/.*lsn: //; s/,.*//";
 
-/// The file that a place in the log is in: `0/3000148`.
+/// Returns the WAL file that contains a position such as `0/3000148`.
 pub(super) fn file_of(place: &str) -> Option<u64> {
     let (high, low) = place.split_once('/')?;
     let [high, low] = [high, low].map(|part| u64::from_str_radix(part, 16).ok());
@@ -27,7 +27,7 @@ pub(super) fn file_of(place: &str) -> Option<u64> {
 }
 
 impl Postgres {
-    /// Where the present primary left the way of a timeline; none: it did not.
+    /// Where the current primary diverged from a timeline; `None` if it did not.
     async fn left_at(&self, timeline: u32) -> io::Result<Option<String>> {
         const HISTORY: &str =
             "SELECT pg_read_file(format('pg_wal/%s.history', lpad(upper(to_hex(timeline_id)), 8, '0')),
@@ -51,7 +51,7 @@ impl Postgres {
         let timeline = files.last().and_then(|(name, _)| u32::from_str_radix(&name[..8], 16).ok());
         let Some(timeline) = timeline else { return Ok(None) };
         let Some(left_at) = self.left_at(timeline).await? else { return Ok(None) };
-        // It ends where the log does, and says so as a failure.
+        // The dump stops at the end of the log, and reports that as a failure.
         let dump = format!(
             "{} --path=/data/pg/pg_wal --timeline={timeline} --start={left_at} 2> /dev/null",
             self.program("pg_waldump")

@@ -8,12 +8,13 @@ use std::{fs, io, process::Stdio};
 use super::{Postgres, aside::file_of, history::number};
 use crate::engine::{Engine, read_end};
 
-/// A batch takes a sixteenth of the disk, within these bounds.
+/// Bounds for the number of segments in a batch, which otherwise takes a sixteenth of the disk.
 const SEGMENTS_MIN: u64 = 2;
 const SEGMENTS_MAX: u64 = 64;
 
-/// The timeline whose file holds a segment, by the history of the timeline `newest`. Where a timeline ends, the next one's file has
-/// both parts. The former timeline's file may continue with transactions that the primary never had.
+/// Returns the timeline whose WAL file holds a segment, according to the history of timeline `newest`. At a
+/// timeline switch, the new timeline's file has both parts; the old timeline's file may continue with
+/// transactions that the primary never had.
 fn timeline_of(segment: u64, newest: u32, history: &str) -> u32 {
     let mut ends = history.lines().filter_map(|line| {
         let mut fields = line.split('\t');
@@ -43,7 +44,8 @@ impl Postgres {
     }
 
     pub(super) async fn install_segments(&self, names: &[String]) -> io::Result<()> {
-        // Frees the earlier batches, which the archive has. A standby that is not consistent yet accepts no connection.
+        // Free the WAL of earlier batches, which the archive still has. This may fail, because a standby that
+        // is not yet consistent accepts no connection.
         if let Some(first) = names.first().and_then(|name| number(name))
             && crate::backup::source::BackupSource::retain_logs_after(self, first).await.is_ok()
         {

@@ -27,7 +27,8 @@ impl Postgres {
         let users = format!("host all +{OWNERS} 127.0.0.1/32 scram-sha-256\n");
         write_settings(dir.join("pg_hba.conf"), [admin, backups, replicas, users].concat())?;
         let follows = mode == Mode::Replica { follows: true };
-        // A replica that becomes the primary confirms nothing before it was told who does.
+        // Start with no confirming replicas, so that a promoted replica acknowledges no commit until it is
+        // told which replicas confirm.
         self.write_role(follows, &Asked::AnyOf(BTreeSet::new()))?;
         let mark = self.data().join("standby.signal");
         match mode {
@@ -56,16 +57,18 @@ impl Postgres {
             ("wal_log_hints", "on".into()),
             ("max_wal_size", format!("{}MB", (disk / 10).clamp(64, 4_096))),
             ("min_wal_size", "32MB".into()),
-            // How long a replica may be away before it needs the archive: a bound, so that it fills no disk.
+            // Bounds the WAL kept for an absent replica, so that it cannot fill the disk. Beyond it, the
+            // replica needs the archive.
             ("wal_keep_size", format!("{}MB", (disk / 10).clamp(64, 4_096))),
             // WAL that backups still need is kept up to this bound.
             ("max_slot_wal_keep_size", self.slot_bound()),
             ("max_wal_senders", "10".into()),
             ("hot_standby", "on".into()),
             ("wal_retrieve_retry_interval", "100ms".into()),
-            // A flush is reported immediately in any case.
+            // A long interval is fine, because a flush is always reported immediately.
             ("wal_receiver_status_interval", "4s".into()),
-            // After a failed sync the page cache differs from the disk. The member checks for that before each start.
+            // Do not restart automatically: after a failed sync the page cache differs from the disk, which
+            // the member checks before each start.
             ("restart_after_crash", "off".into()),
             // The default syncs each file, which takes minutes on a slow disk.
             ("recovery_init_sync_method", "syncfs".into()),
@@ -78,7 +81,7 @@ impl Postgres {
             ("include_if_exists", "/data/conf/role.conf".into()),
             ("include_if_exists", "/data/conf/guard.conf".into()),
         ];
-        // The last line for a name counts.
+        // Put the owner's settings last, because the last line for a name wins.
         let all = settings.into_iter().chain(self.owners_settings(is_standby));
         let text: String = all.map(|(name, value)| format!("{name} = '{value}'\n")).collect();
         write_settings(self.conf().join("postgresql.conf"), text)

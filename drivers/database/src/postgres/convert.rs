@@ -8,8 +8,9 @@ use tokio_postgres::Client;
 use super::{Postgres, column, programs, script_guard};
 use crate::engine::{ADMIN, Engine, Mode};
 
-/// Indexes whose order or expressions depend on ICU or on a locale of libc. Both libraries change with the version's suite.
-/// The catalog cannot tell which collations have changed, because `initdb` has just recorded their new versions.
+/// Query for the indexes whose order or expressions depend on ICU or a libc locale. Both libraries change
+/// with the version's Debian suite. The catalog cannot tell which collations have changed, because `initdb`
+/// has just recorded their new versions.
 const COLLATED_INDEXES: &str = "
     WITH own AS (SELECT datlocprovider = 'i' OR datcollate !~* '^(C|POSIX|C\\.UTF-?8)$' AS is_collated
                  FROM pg_database WHERE datname = current_database())
@@ -25,7 +26,8 @@ const REFRESHES: &str = "
     WHERE collprovider <> 'd' AND collversion <> pg_collation_actual_version(oid)
     UNION ALL SELECT format('ALTER DATABASE %I REFRESH COLLATION VERSION', datname) FROM pg_database
     WHERE datname = current_database() AND datcollversion <> pg_database_collation_actual_version(oid)";
-/// In the order of their installation, so that each follows those that it requires.
+/// Lists the outdated extensions in the order of their installation, so that each follows those that it
+/// requires.
 const OUTDATED_EXTENSIONS: &str = "
     SELECT extname FROM pg_extension JOIN pg_available_extensions ON name = extname
     WHERE extversion <> default_version ORDER BY pg_extension.oid";
@@ -65,13 +67,14 @@ impl Postgres {
         Ok(())
     }
 
-    /// The sandbox has the programs of both versions. The new files are hard links to the old ones, so it needs little space.
+    /// Runs `pg_upgrade` in a sandbox that has the programs of both versions. The new files are hard links to
+    /// the old ones, so it needs little space.
     pub(super) async fn run_pg_upgrade(&self, from: &str, locale: Option<&str>) -> io::Result<()> {
         self.initdb(locale).await?;
-        // The schema's dump and restore lock every table.
+        // Allow many locks, because dumping and restoring the schema locks every table.
         let buffers_mib = self.site.resources.memory_mib / 4;
         let options = format!("-c shared_buffers={buffers_mib}MB -c max_locks_per_transaction=1024");
-        // The causes of a failure are in files that its output only names.
+        // On failure, print the log files of `pg_upgrade`, because its output only names them.
         let script = format!(
             "cd /data/run && said=$({} --old-bindir={} --old-datadir=/data/pg --new-datadir=/data/new --username={ADMIN} \
                  --link --no-sync --old-options='{options}' --new-options='{options}' 2>&1) && exit

@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 impl Postgres {
     pub(super) async fn copy_primary(&self) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.site.data.join("new"));
-        // The disk has no space for two.
+        // The disk has no space for two copies of the data.
         let _ = fs::remove_dir_all(self.data());
         let first = self.site.sandboxes.find(&self.site.name);
         let first = first.ok_or_else(|| io::Error::other("the sandbox does not run"))?;
@@ -33,7 +33,8 @@ impl Postgres {
             "--no-password",
             "--wal-method=stream",
             "--checkpoint=fast",
-            // A paced stream answers late. The gateway ends the connections of a dead server.
+            // Disable the timeout, because a rate-limited stream answers late. The gateway closes the
+            // connections of a dead server anyway.
             "--dbname=options=--wal_sender_timeout=0",
             // The caller syncs the file system once, instead of a thousand files one by one.
             "--no-sync",

@@ -36,7 +36,7 @@ impl Postgres {
     }
 }
 
-/// Installs it in the database's default schema. After an error the transaction is still open.
+/// Installs an extension in the database's default schema. After an error the transaction is still open.
 async fn install(client: &Client, scripts: &Path, extension: &str) -> io::Result<()> {
     let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.current_schema()";
     let schema = column(client, begin).await?.pop().unwrap_or_else(|| "public".into());

@@ -4,14 +4,16 @@ use std::{io, path::Path};
 
 use super::{Postgres, column};
 
-/// In the database `postgres`, which tenants cannot connect to. The lock timeout ends a probe that queues behind a waiting one.
+/// The probe runs in the database `postgres`, which tenants cannot connect to. The lock timeout ends a probe
+/// that queues behind a waiting one.
 const PROBE: &str = "
     SET lock_timeout = '3s'; SET client_min_messages = warning;
     CREATE TABLE IF NOT EXISTS public.scp_probe (id int PRIMARY KEY, at timestamptz);
     INSERT INTO public.scp_probe VALUES (1, now()) ON CONFLICT (id) DO UPDATE SET at = now()
         RETURNING pg_current_xact_id()";
 
-/// Autovacuum freezes tables at an age of 200 million transactions. At about 2,100 million PostgreSQL refuses writes.
+/// Limit on the age of transaction ids. Autovacuum freezes tables at an age of 200 million transactions, and
+/// at about 2,100 million PostgreSQL refuses writes.
 const XID_AGE_MAX: u32 = 1_000_000_000;
 
 impl Postgres {
@@ -34,7 +36,8 @@ impl Postgres {
     pub(super) async fn commit_probe(&self, socket: &Path) -> io::Result<()> {
         let client = self.connect_to(socket, "postgres").await?;
         let id = column(&client, PROBE).await?.concat().parse::<u64>().ok();
-        // A probe alone is no reason for the backup to close a WAL segment: an idle database would write 16 MiB a minute.
+        // Keep a probe alone from making the backup close a WAL segment, or an idle database would write 16
+        // MiB a minute.
         let idle_snapshot = |next_id: u64| format!("{next_id}:{next_id}:");
         let mut saved = self.saved.lock().await;
         if let Some(id) = id.filter(|id| *saved == idle_snapshot(*id)) {
@@ -43,7 +46,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// The platform's own queries go to the database `postgres`, and are left out.
+    /// Counts the transactions, excluding the platform's own queries, which go to the database `postgres`.
     pub(super) async fn count_transactions(&self) -> io::Result<u64> {
         const ENDED: &str = "
             SELECT coalesce(sum(xact_commit + xact_rollback), 0) FROM pg_stat_database WHERE datname <> 'postgres'";

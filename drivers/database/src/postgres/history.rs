@@ -19,12 +19,14 @@ use crate::{
 
 const SEGMENTS_OF_A_FILE: u64 = 0x100;
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// Every member has this slot, and keeps it through restarts and a promotion.
+/// SQL fragment that selects the archive's slot. Every member has this slot, and keeps it through restarts
+/// and a promotion.
 const ARCHIVE_SLOT: &str = "FROM pg_replication_slots WHERE slot_name = 'scp_archive'";
 /// The end of a primary's WAL, or how far a standby has replayed.
 const POSITION: &str =
     "(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END)";
-/// Slots retain at most `max_slot_wal_keep_size`, which an engine that release 0.2 started does not have.
+/// SQL condition for whether slots are limited by `max_slot_wal_keep_size`. An engine that release 0.2
+/// started has no such limit.
 const SLOTS_ARE_BOUNDED: &str = "current_setting('max_slot_wal_keep_size') <> '-1'";
 
 /// The number of a file, across timelines: `TTTTTTTTHHHHHHHHLLLLLLLL`.
@@ -59,7 +61,8 @@ impl BackupSource for Postgres {
     }
 
     async fn retain_logs_after(&self, number: u64) -> io::Result<()> {
-        // The slot outlives a return to release 0.2, whose configuration has no bound for it.
+        // Store the bound in the data directory, because the slot survives a rollback to release 0.2, whose
+        // configuration has no bound.
         let bound = format!("ALTER SYSTEM SET max_slot_wal_keep_size = '{}'", self.slot_bound());
         let store_bound = || async {
             self.query(&bound).await?;
@@ -67,7 +70,7 @@ impl BackupSource for Postgres {
         };
         self.slots_bounded.get_or_try_init(store_bound).await?;
         let start = format!("'0/0'::pg_lsn + {}", number * SEGMENT_BYTES);
-        // A slot that has exceeded the bound retains nothing any more.
+        // Recreate a slot that has exceeded the bound, because it no longer retains any WAL.
         let retain = format!(
             "SELECT pg_drop_replication_slot(slot_name) {ARCHIVE_SLOT} AND restart_lsn IS NULL;
              SELECT pg_create_physical_replication_slot('scp_archive', true)
@@ -84,7 +87,7 @@ impl BackupSource for Postgres {
     }
 
     async fn write_marker(&self, value: u32) -> io::Result<()> {
-        // Also while a nearly full disk keeps tenants from writing.
+        // Write even while a nearly full disk keeps tenants from writing.
         let write = format!(
             "SET TRANSACTION READ WRITE;
              CREATE TABLE IF NOT EXISTS scp_restore_marker (id int PRIMARY KEY, value int);
@@ -94,7 +97,8 @@ impl BackupSource for Postgres {
     }
 
     async fn full(&self, to: Stdio) -> io::Result<()> {
-        // The WAL that is written meanwhile is fetched at the end, and has to be there still.
+        // Hold a temporary slot, because the WAL written during the backup is fetched at the end, and must
+        // still exist then.
         let session = self.connect("postgres").await?;
         let retain = format!(
             "SELECT pg_create_physical_replication_slot('scp_full_' || pg_backend_pid(), true, true) WHERE {SLOTS_ARE_BOUNDED}"
@@ -163,7 +167,8 @@ impl BackupSource for Postgres {
 }
 
 impl Postgres {
-    /// Ends the current WAL segment if a transaction has ended since the last time. The server's own records are no reason to.
+    /// Ends the current WAL segment if a transaction has ended since the last switch. The server's own WAL
+    /// records do not trigger a switch.
     async fn switch_wal(&self) -> io::Result<()> {
         let ended = self.query("SELECT pg_current_snapshot()").await?.concat().concat();
         let mut saved = self.saved.lock().await;
@@ -174,7 +179,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Its last checkpoint takes as long as it takes.
+    /// Shuts the engine down without a timeout, because the last checkpoint can take any time.
     pub(super) async fn shut_down(&self) {
         if let Some(pid) = process::find(&self.site.pid) {
             let _ = kill_process(pid, Signal::INT);
@@ -182,11 +187,11 @@ impl Postgres {
         self.site.gone().await;
     }
 
-    /// Applies the log, and takes writes.
+    /// Replays the archived WAL, and then accepts writes.
     async fn replay_archive(&self, to: Option<Timestamp>, timeline: Option<u32>) -> io::Result<()> {
         let until = to.map(|to| {
             let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(to.0) * 1_000_000).ok()?;
-            // It knows no letters for zones while it starts.
+            // During startup, PostgreSQL does not accept letters as time zones.
             let at = at.format(&Rfc3339).ok()?.replace('Z', "+00");
             Some(format!("recovery_target_time = '{at}'\n"))
         });
@@ -194,10 +199,10 @@ impl Postgres {
             Some(until) => until.ok_or_else(|| io::Error::other("there is no such time"))?,
             None => String::new(),
         };
-        // Otherwise it would go on where the later primaries went.
+        // Otherwise recovery would follow the timelines of the later primaries.
         let timeline = timeline.map(|number| format!("recovery_target_timeline = '{number}'\n"));
         let until = until + &timeline.unwrap_or_default();
-        // As a hot standby it would need the highest `max_connections` that the log has seen.
+        // As a hot standby, the engine would need the highest `max_connections` that the log has seen.
         let settings = format!(
             "restore_command = 'f=%f; zstd -dqf \"/data/restore/$(echo $f | tr . _).zst\" -o \"%p\"'\n\
              recovery_target_action = 'promote'\nhot_standby = off\n{until}"
@@ -206,7 +211,8 @@ impl Postgres {
         let signal = self.data().join("recovery.signal");
         fs::write(&signal, "")?;
         self.site.own(&signal)?;
-        // A start gives up waiting when the disk is idle. A restore goes on for as long as the engine lives.
+        // Ignore a start timeout, which occurs when the disk is idle: a restore continues as long as the
+        // engine is running.
         if let Err(error) = self.start(Mode::Primary).await
             && !self.is_running()
         {

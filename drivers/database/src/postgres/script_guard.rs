@@ -17,7 +17,8 @@ use tokio_postgres::Client;
 
 use super::column;
 
-/// Revoking `CREATE` would not do: the schema's owner can grant it again.
+/// Statements that lock the catalogs. Revoking `CREATE` would not suffice, because the schema's owner can
+/// grant it again.
 const LOCK: &str = "SET LOCAL lock_timeout = '1s';
     LOCK pg_namespace, pg_proc, pg_operator, pg_type IN SHARE ROW EXCLUSIVE MODE";
 const WRITERS: &str = "
@@ -26,7 +27,7 @@ const WRITERS: &str = "
 const WRITERS_END_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The start of a query, in which `needed` is the extension with all that it requires.
+/// Returns the start of a query that defines `needed`: the extension and all extensions that it requires.
 fn with_needed(extension: &str) -> String {
     format!(
         "WITH RECURSIVE available AS (
@@ -54,14 +55,16 @@ pub(super) async fn protect(
     if column(client, &untrusted).await?.is_empty() {
         return Ok(());
     }
-    // A refusal is repeated until the tenant acts, so it must not take the locks.
+    // Check before locking, because a refused installation is retried until the tenant acts, and must not
+    // take the locks each time.
     check_objects(client, scripts, extension, schema, Step::Install).await?;
     column(client, LOCK).await?;
     wait_for_writers(client).await?;
     check_objects(client, scripts, extension, schema, Step::Install).await
 }
 
-/// PostgreSQL releases a catalog's lock before the commit, so an open transaction may have created an object already.
+/// Waits for open transactions. PostgreSQL releases a catalog's lock before the commit, so one may already
+/// have created an object.
 async fn wait_for_writers(client: &Client) -> io::Result<()> {
     let until = Instant::now() + WRITERS_END_WITHIN;
     let mut open = column(client, WRITERS).await?;
@@ -83,7 +86,8 @@ pub(super) enum Step {
     Update,
 }
 
-/// Fails if a tenant's object could capture one of the extension's scripts, which are in `scripts`.
+/// Fails if one of the extension's scripts, which are in `scripts`, could call a tenant's object instead of
+/// the intended one.
 pub(super) async fn check_objects(
     client: &Client,
     scripts: &Path,
@@ -108,7 +112,7 @@ pub(super) async fn check_objects(
     if names.is_empty() {
         return Ok(());
     }
-    // An update can run any of the scripts, and no script has the empty version.
+    // An update can run any of the scripts. The empty version selects them all, because no script has it.
     let version = match step {
         Step::Install => "version",
         Step::Update => "''",
@@ -126,7 +130,8 @@ pub(super) async fn check_objects(
     )))
 }
 
-/// `versions`: each as `NAME--VERSION`. One without a script of its own is installed through those of earlier versions.
+/// Returns those of `names` that the scripts of `versions` use. Each version is `NAME--VERSION`; one without
+/// its own script is installed through the scripts of earlier versions.
 fn used_by_scripts(
     dir: &Path,
     names: &BTreeSet<String>,
@@ -147,7 +152,8 @@ fn used_by_scripts(
     Ok(used)
 }
 
-/// The names that are words of a script. An operator always counts: `IN`, `CASE` and others use one without naming it.
+/// Returns those of `names` that occur as words in a script. An operator always counts, because `IN`, `CASE`
+/// and others use one without naming it.
 fn used_by(names: &BTreeSet<String>, script: &str) -> Vec<String> {
     let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_';
     let script = script.to_ascii_lowercase();

@@ -9,7 +9,7 @@ use scp_model::database::{Engine, settings::default_max_connections};
 
 use super::Postgres;
 
-/// The platform's own sessions do not take the owner's settings.
+/// Options that shield the platform's own sessions from the owner's settings.
 pub(super) const OWN_SESSIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 \
     -c log_min_duration_statement=-1 -c timezone=UTC -c datestyle=ISO,MDY";
 
@@ -50,7 +50,8 @@ impl Postgres {
         })
     }
 
-    /// Without a zone that this server lacks: PostgreSQL would not start.
+    /// Returns the owner's settings. A time zone that this server lacks is omitted, because PostgreSQL would
+    /// not start with it.
     pub(super) fn owners_settings(&self, is_standby: bool) -> Vec<(&'static str, String)> {
         let mut settings = self.site.valid_settings(Engine::Postgres);
         settings.retain(|(it, value)| !it.needs_restart && !self.is_missing_zone(it.name, value));

@@ -11,8 +11,9 @@ use crate::engine::{Engine, LOOK_EVERY, Replay, read_end, vitals::ReplayProgress
 const PROMOTION_STALLED_AFTER: Duration = Duration::from_secs(4);
 
 impl Postgres {
-    /// After a start, a standby accepts connections while it still replays `pg_wal`, and its positions are too low. It has read
-    /// all of `pg_wal` when it has requested WAL from a primary, or waits to try again.
+    /// Returns how far a standby has replayed. After a start, it accepts connections while still replaying
+    /// `pg_wal`, so its positions are too low. It has read all of `pg_wal` once it has requested WAL from a
+    /// primary, or is waiting to retry.
     pub(super) async fn replay_progress(&self) -> io::Result<Replay> {
         const PROGRESS: &str = "
             SELECT coalesce(pg_last_wal_replay_lsn(), '0/0') - '0/0'::pg_lsn,

@@ -9,12 +9,13 @@ use sha2::{Digest as _, Sha256};
 use super::{OWNERS, Postgres, failed};
 use crate::engine::ADMIN;
 
-/// With which the proxy logs in for clients that have the former password.
+/// The role as which the proxy logs in for clients that have the former password.
 pub(crate) fn former_role(user: &str) -> String {
     format!("scp_former_{user:.32}_{:.16x}", Sha256::digest(user))
 }
 
-/// What makes a user's roles as they are to be, in one transaction. Those that stay are taken from `known`.
+/// The statements that bring a user's roles to the desired state, in one transaction. Roles that stay are
+/// removed from `known`.
 fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, String>) -> String {
     let (mut verifiers, second) = (verifiers(stored), former_role(user));
     let present = verifiers.next().unwrap_or_default();
@@ -22,12 +23,12 @@ fn changes(user: &str, stored: &str, known: &mut BTreeMap<String, String>) -> St
     let changes = match known.remove(user) {
         Some(before) if before == present => String::new(),
         Some(_) => format!("ALTER ROLE {name} LOGIN PASSWORD {password};"),
-        // What any of them makes belongs to all.
+        // Objects that any user creates belong to all users.
         None => format!(
             "CREATE ROLE {name} LOGIN PASSWORD {password} IN ROLE {OWNERS}; ALTER ROLE {name} SET role = '{OWNERS}';"
         ),
     };
-    // After a rotation that was cancelled it stays, as its clients have the right password.
+    // After a cancelled password rotation, keep the second role, because its clients have the right password.
     let kept = known.get(&second).is_some_and(|it| it == present).then_some(present);
     let Some(former) = verifiers.next().or(kept) else { return changes };
     let verb = if known.remove(&second).is_some() { "ALTER" } else { "CREATE" };
@@ -63,7 +64,7 @@ impl Postgres {
         Ok(known.into_keys().collect())
     }
 
-    /// The role's objects pass to all users, and its privileges are revoked.
+    /// Drops a role. Its objects pass to all users, and its privileges are revoked.
     pub(super) async fn drop_role(&self, role: &str) -> io::Result<()> {
         let (literal, name) = (escape_literal(role), escape_identifier(role));
         self.query(&format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL")).await?;

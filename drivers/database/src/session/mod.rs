@@ -33,29 +33,30 @@ use crate::{
 
 const LOGIN_WITHIN: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
-/// A session that makes no pause moves after so long, between any two transactions.
+/// A session that never pauses is moved after this long, between any two transactions.
 const PAUSE_WITHIN: Duration = Duration::from_millis(700);
-/// What keeps a session from moving may end, as a lock does.
+/// Recheck interval: whatever keeps a session from moving, such as a lock, may end.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-/// Longer than a new client waits: an idle session loses nothing by waiting.
+/// Time limit for moving a session. It is longer than a new client waits, because an idle session loses
+/// nothing by waiting.
 const MOVED_WITHIN: Duration = Duration::from_secs(30);
-/// For last words, such as the reason for a refusal.
+/// Time allowed for final messages, such as the reason for a refusal.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the proxy understands of an engine's protocol, and keeps of one session.
+/// The proxy's understanding of an engine's protocol, and its state for one session.
 #[async_trait]
 trait Protocol: Send {
-    /// The size of the message that begins with these bytes; none while too few are there.
+    /// The size of the message that begins with these bytes, or `None` if there are too few to tell.
     fn size(head: &[u8]) -> Option<usize>;
-    /// Passes a message of the client on. Of a large one it is given the beginning.
+    /// Forwards a message from the client. For a large message, only its beginning is passed in.
     fn request(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()>;
-    /// The same for one of the engine.
+    /// Forwards a message from the engine. For a large message, only its beginning is passed in.
     fn answer(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()>;
-    /// Whether nothing is open, and nothing was seen that cannot move.
+    /// Whether no request is open, and the session has shown no state that cannot be moved.
     fn is_idle(&self) -> bool;
-    /// Asks the engine what the session has. False: something of it cannot move.
+    /// Reads the session's state from the engine. Returns false if part of it cannot be moved.
     async fn save(&mut self, ends: &mut Ends) -> io::Result<bool>;
-    /// Logs in at the engine, and makes the session there what was saved. It can be repeated on a new connection.
+    /// Logs in to the engine and restores the saved session state. It can be repeated on a new connection.
     async fn restore(&mut self, ends: &mut Ends, route: &Route) -> io::Result<()>;
 }
 
@@ -120,7 +121,8 @@ impl Ends {
         timeout(MOVED_WITHIN, self.resume(session, route)).await?
     }
 
-    /// The next member may hand over, too, or lose the connection. Nothing of the client has been sent yet, so a retry is safe.
+    /// Resumes the session on the next member, which may also hand over or lose the connection. Nothing from
+    /// the client has been sent yet, so a retry is safe.
     async fn resume(&mut self, session: &mut impl Protocol, route: &Route) -> io::Result<()> {
         loop {
             self.connect(route).await;
@@ -135,7 +137,8 @@ impl Ends {
         }
     }
 
-    /// Leaves the engine first: a primary that hands over waits for that.
+    /// Connects to the next member. Disconnects from the old engine first, because a primary that hands over
+    /// waits for that.
     async fn connect(&mut self, route: &Route) {
         self.engine = Wire::new(Box::new(tokio::io::empty()));
         let (leads, engine) = route.find().await;
@@ -153,7 +156,8 @@ impl Ends {
         }
     }
 
-    /// A statement that follows another at once may ask about it, so a pause is the better moment to move.
+    /// Relays until the client pauses. A pause is the better moment to move the session, because a statement
+    /// that immediately follows another may query its result.
     async fn relay_until_pause<P: Protocol>(&mut self, session: &mut P) -> io::Result<()> {
         loop {
             self.relay(session, P::is_idle).await?;
@@ -164,7 +168,8 @@ impl Ends {
         }
     }
 
-    /// Both ways at once, until `stops` says so between two messages. It may be cancelled at any moment.
+    /// Relays in both directions until `stops` returns true between two messages. It may be cancelled at any
+    /// moment.
     async fn relay<P: Protocol>(&mut self, session: &mut P, stops: fn(&P) -> bool) -> io::Result<()> {
         let Self { client, engine, .. } = self;
         loop {
@@ -177,13 +182,14 @@ impl Ends {
             if client.is_closed || engine.has_ended && client.is_sent() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            // It may still wait for its answers.
+            // The client may still be waiting for its responses.
             if client.has_ended && engine.is_sent() && !engine.is_closed {
                 engine.close().await?;
             }
             poll_fn(|context| {
                 let mut went_on = client.poll_send(context) | engine.poll_send(context);
-                // A quick client's next request would otherwise pass before its answer is flushed, and the moment would be missed.
+                // Return now, or a fast client's next request would pass before its response is flushed, and
+                // the chance to move the session would be missed.
                 if is_stopping && went_on {
                     return Poll::Ready(());
                 }
@@ -205,13 +211,13 @@ fn malformed() -> io::Error {
     io::Error::other("a message is not of the engine's protocol")
 }
 
-/// Splits off a text that ends with a zero.
+/// Splits off a NUL-terminated string.
 fn zero_ended(bytes: &[u8]) -> io::Result<(&[u8], &[u8])> {
     let end = bytes.iter().position(|byte| *byte == 0).ok_or_else(malformed)?;
     Ok((&bytes[..end], &bytes[end + 1..]))
 }
 
-/// So many bytes from a place on.
+/// Reads `N` bytes at offset `at`.
 fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> io::Result<[u8; N]> {
     bytes.get(at..).and_then(<[u8]>::first_chunk).copied().ok_or_else(malformed)
 }

@@ -12,27 +12,27 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::malformed;
 use crate::{reach::Stream, tls::Certificate};
 
-/// So much of a message is looked at; the rest passes unread.
+/// Number of bytes of a message that are inspected; the rest passes unread.
 pub(super) const HEAD_BYTES: usize = 1 << 20;
 /// The largest message of a client that has not logged in.
 pub(super) const LOGIN_BYTES: usize = 16 << 10;
-/// With so much to send, nothing more is read from the other side.
+/// With this much output pending, nothing more is read from the other side.
 const OUTPUT_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 16 << 10;
 
-/// The size of the message that begins with some bytes.
+/// Function that returns the size of the message that begins with the given bytes.
 type Size = fn(&[u8]) -> Option<usize>;
 
 pub(super) struct Wire {
     stream: Box<dyn Stream>,
     input: BytesMut,
     pub(super) output: BytesMut,
-    /// What is still to come of a large message.
+    /// Remaining bytes of a large message.
     rest: usize,
     is_flushed: bool,
-    /// Nothing more comes from it.
+    /// The peer sends no more data.
     pub(super) has_ended: bool,
-    /// Nothing more goes to it.
+    /// No more data is sent to the peer.
     pub(super) is_closed: bool,
 }
 
@@ -54,7 +54,7 @@ impl Wire {
         self.stream.flush().await
     }
 
-    /// Sends what is to be sent, and waits for a whole message.
+    /// Flushes the pending output, and waits for a complete message.
     pub(super) async fn next(&mut self, size: Size, bytes_max: usize) -> io::Result<BytesMut> {
         self.send().await?;
         loop {
@@ -69,7 +69,8 @@ impl Wire {
         }
     }
 
-    /// Goes on with TLS. What has arrived already counts as its handshake, and never as encrypted data.
+    /// Upgrades the connection to TLS. Bytes already received count as its handshake, never as encrypted
+    /// data.
     pub(super) async fn encrypt(&mut self, certificate: &Certificate) -> io::Result<()> {
         self.send().await?;
         let (from, to) = tokio::io::split(std::mem::replace(&mut self.stream, Box::new(tokio::io::empty())));
@@ -84,12 +85,12 @@ impl Wire {
         self.stream.shutdown().await
     }
 
-    /// All that follows passes unread, as the rest of one message.
+    /// Forwards all further bytes unparsed, as the rest of one message.
     pub(super) fn pass_unread(&mut self) {
         self.rest = usize::MAX;
     }
 
-    /// Has `each` pass on the messages that have arrived.
+    /// Calls `each` to pass on the messages that have arrived.
     pub(super) fn pass(
         &mut self,
         size: Size,
@@ -121,7 +122,8 @@ impl Wire {
         self.output.len() < OUTPUT_BYTES
     }
 
-    /// Whether anything went on. What a side that is gone was to get is dropped: its last words are still read.
+    /// Sends pending output, and returns whether it made progress. Output for a closed peer is dropped, but
+    /// its remaining input is still read.
     pub(super) fn poll_send(&mut self, context: &mut Context<'_>) -> bool {
         if self.is_sent() {
             return false;
@@ -140,7 +142,7 @@ impl Wire {
         true
     }
 
-    /// Whether anything arrived, or the end.
+    /// Returns whether data or the end of the stream arrived.
     pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> bool {
         if self.has_ended {
             return false;

@@ -28,14 +28,16 @@ use tokio::{io::AsyncWriteExt, process::Command, time::sleep};
 
 use super::{Disk, MOUNT_OPTIONS, Mounted, is_mounted, output_of, text, tool, unmount};
 
-/// With `meta_bg` nothing is moved when the file system grows. Metadata has checksums, so inode tables need not be zeroed.
+/// Options for `mkfs`. With `meta_bg`, nothing is moved when the file system grows. Metadata has checksums,
+/// so inode tables need not be zeroed.
 const MKFS_OPTIONS: &str = "-q -F -t ext4 -T default -b 4096 -m 0 -O encrypt,metadata_csum,meta_bg,^resize_inode \
                             -E nodiscard,lazy_itable_init=1,lazy_journal_init=1";
-/// Version 2, AES-256-XTS, AES-256-CTS, and names padded to 32 bytes. A stored format.
+/// The fscrypt policy: version 2, AES-256-XTS, AES-256-CTS, and names padded to 32 bytes. This is a stored
+/// format.
 const POLICY: &str = "-v 2 -c 1 -n 4 -f 3";
-/// In the marker of an unfinished growth: the mounted file system could not grow.
+/// Content of the resize marker file if the file system could not grow while mounted.
 const GROWS_UNMOUNTED: &[u8] = b"unmounted";
-/// A conversion leaves so much of the server's disk free.
+/// Space that a conversion leaves free on the server's disk.
 const SPARE_BYTES: u64 = 256 << 20;
 const DETACH_POLLS: u32 = 50;
 const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,7 +61,8 @@ pub(super) async fn make(image: &Path) -> io::Result<()> {
     tool("mke2fs", &words).await.map(drop)
 }
 
-/// `xfs_io` has the calls of fscrypt, and reads the key from its input. Setting the same policy again changes nothing.
+/// Unlocks an fscrypt directory through `xfs_io`, which reads the key from its input. Setting the same policy
+/// again changes nothing.
 async fn unlock(dir: &Path, key: &VolumeKey) -> io::Result<()> {
     let mut add = Command::new("xfs_io");
     add.args(["-c", "add_enckey"]).arg(dir).env("LC_ALL", "C");
@@ -102,7 +105,7 @@ pub(super) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         super::extend(image, size_mib << 20)?;
     }
     if !is_mounted(at) {
-        // Waits for a tool of an earlier attempt, which may be the one that mounts.
+        // Wait for any tool that an earlier attempt left running, because it may be about to mount the image.
         tool("flock", &[text(image)?, "true"]).await?;
     }
     if !is_mounted(at) {
@@ -125,18 +128,19 @@ pub(super) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
     Ok(Mounted { is_encrypted: true, needs_remount: growing.exists() })
 }
 
-/// Needs `CAP_SYS_RESOURCE`, which a container may lack.
+/// Grows a mounted file system. Needs `CAP_SYS_RESOURCE`, which a container may lack.
 async fn grow_mounted(image: &str, at: &Path) -> io::Result<()> {
     let device = tool("findmnt", &["-n", "--nofsroot", "-o", "SOURCE", "--mountpoint", text(at)?]).await?;
     tool("losetup", &["--set-capacity", device.trim()]).await?;
     tool("flock", &[image, "resize2fs", device.trim()]).await.map(drop)
 }
 
-/// resize2fs marks the file system as faulty until it has finished, so after a crash e2fsck repairs it first.
+/// Grows an unmounted file system. It runs e2fsck first, because resize2fs marks the file system as faulty
+/// until it has finished, and may have crashed.
 async fn grow_unmounted(image: &str) -> io::Result<()> {
     let checked =
         program::output(Command::new("flock").args([image, "e2fsck", "-p", image]), Limit::PROGRESS).await?;
-    // 1: it has corrected something.
+    // Exit code 1 means that e2fsck corrected something.
     if checked.status.code() != Some(1) {
         output_of("e2fsck", &checked)?;
     }
@@ -154,7 +158,7 @@ async fn is_detached(image: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// That the server's disk can hold a second copy of the member's files.
+/// Checks that the server's disk can hold a second copy of the member's files.
 pub(crate) fn has_room_to_convert(image: &Path, at: &Path) -> io::Result<()> {
     let (inner, outer) = (rustix::fs::statvfs(at)?, rustix::fs::statvfs(image)?);
     let needed = (inner.f_blocks - inner.f_bfree) * inner.f_frsize + SPARE_BYTES;
@@ -197,7 +201,7 @@ async fn copy_and_replace(disk: &Disk<'_>) -> io::Result<()> {
     let mut copy = Command::from(scp_host::priority::background("cp"));
     copy.args(["--archive", "--no-target-directory"]).arg(disk.at).arg(&at).kill_on_drop(true);
     output_of("cp", &program::output(&mut copy, Limit::PROGRESS).await?)?;
-    // Unlike an unmount, it reports write errors.
+    // Sync explicitly, because an unmount does not report write errors.
     tool("sync", &["--file-system", text(&at)?]).await?;
     unmount(&at).await?;
     tokio::fs::File::from_std(file).sync_all().await?;

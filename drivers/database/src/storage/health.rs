@@ -16,10 +16,11 @@ use rustix::{
 };
 use tokio::time::sleep;
 
-/// For the replay of the journal and the engine's recovery.
+/// Free space needed for the journal replay and the engine's recovery.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A minute: the kernel resets a drive after 30 seconds, and a large flush counts as one request.
+/// Number of checks without progress, a minute in all, after which a disk counts as hung. The kernel resets a
+/// drive after 30 seconds, and a large flush counts as one request.
 const HUNG_AFTER_CHECKS: u32 = 6;
 
 /// The counters of the loop device below a mount. Reading them never waits for the disk.
@@ -82,7 +83,8 @@ pub(crate) async fn sync(at: &Path) -> io::Result<()> {
     Ok(tokio::task::spawn_blocking(move || rustix::fs::syncfs(root)).await??)
 }
 
-/// Unmounts a failed file system, also in other mount namespaces: while one has it, a new mount would get the same instance.
+/// Unmounts a failed file system in all mount namespaces. While any namespace still has it, a new mount would
+/// reuse the failed instance.
 pub(crate) async fn detach(at: &Path) -> io::Result<()> {
     super::release(at).await?;
     let _ = fs::remove_dir(at);
@@ -93,7 +95,8 @@ pub(crate) async fn detach(at: &Path) -> io::Result<()> {
 pub(super) fn require_space(dir: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(dir)?;
     let suffices = |blocks: u64| blocks * disk.f_frsize >= FREE_BYTES_MIN;
-    // Only an attempt shows how much of a file system's reserve root may use.
+    // Try to allocate the space, because nothing else shows how much of the file system's reserve root may
+    // use.
     let allocate = || {
         let file = rustix::fs::open(dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR)?;
         fallocate(file, FallocateFlags::empty(), 0, FREE_BYTES_MIN)

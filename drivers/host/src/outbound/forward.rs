@@ -18,14 +18,15 @@ use tokio::{
 use super::CONNECT_TIMEOUT;
 
 const HEAD_BYTES_MAX: usize = 32 << 10;
-/// A proxy may scan a download for viruses before it responds.
+/// Timeout for a response's headers. It is long because a proxy may scan a download for viruses before it
+/// responds.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// After an error of `accept`, such as a lack of descriptors.
+/// Pause after an error of `accept`, such as a lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Prefixes of the request headers that a download needs.
 const FORWARDED: [&str; 6] = ["accept", "authorization:", "cache-control:", "if-", "range:", "user-agent:"];
 
-/// Reads no byte beyond the head.
+/// Reads an HTTP header block, and no byte beyond it.
 async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -37,7 +38,8 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>>
     Ok(head)
 }
 
-/// Sends a head with the login added. Returns the connection, and the response's status and head.
+/// Sends request headers to the proxy, with the login added. Returns the connection, and the response's
+/// status and headers.
 async fn exchange(proxy: &OutboundProxy, head: &str) -> io::Result<(TcpStream, u16, Vec<u8>)> {
     let login = proxy
         .login
@@ -88,7 +90,7 @@ pub struct Request {
     pub host: String,
     pub port: u16,
     method: String,
-    /// With the query.
+    /// The request path, including the query.
     path: String,
     headers: String,
 }

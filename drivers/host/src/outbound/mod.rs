@@ -19,7 +19,7 @@ const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// Returns the city's current setting, with its login unsealed.
 pub type Source = Box<dyn Fn() -> Option<OutboundProxy> + Send>;
 
-/// Like the environment, it applies to the whole process.
+/// The source of the proxy setting. Like the environment, it applies to the whole process.
 static SOURCE: Mutex<Option<Source>> = Mutex::new(None);
 
 pub fn follow(source: Option<Source>) {
@@ -90,7 +90,7 @@ pub fn http_client(authority: Option<&str>) -> io::Result<ClientBuilder> {
     Ok(if authority.is_some() { client.tls_certs_only(trusted) } else { client.tls_certs_merge(trusted) })
 }
 
-/// The CAs that [`http_client`] trusts, as PEM for another program. None: only the system's.
+/// The CAs that [`http_client`] trusts, as PEM for another program. `None` if they are only the system's.
 pub fn trusted_bundle(authority: Option<&str>) -> Option<String> {
     let own = authority.map(str::to_owned);
     let Some(of_proxy) = setting().and_then(|it| it.authority) else { return own };

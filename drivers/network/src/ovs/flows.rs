@@ -13,7 +13,7 @@ use crate::tunnel::FLOOD;
 /// The VXLAN port's number. Open vSwitch assigns none above 32767 by itself, so no network's port ever has it.
 pub(super) const VXLAN_PORT: u16 = 65000;
 
-/// `end` is `src` or `dst`.
+/// Formats a tunnel address match. `end` is `src` or `dst`.
 fn field(end: &str, address: IpAddr) -> String {
     format!("tun_{}{end}", if address.is_ipv4() { "" } else { "ipv6_" })
 }
@@ -25,7 +25,7 @@ pub(super) fn admit(members: &BTreeSet<IpAddr>) -> Vec<String> {
         let source = field("src", *member);
         format!("add table=0,priority=2,in_port={VXLAN_PORT},{source}={member},actions=goto_table:1")
     }));
-    // Also without members: its absence shows that Open vSwitch has restarted.
+    // Add this flow even without members: its absence shows that Open vSwitch has restarted.
     flows.push(format!("add table=0,priority=1,in_port={VXLAN_PORT},actions=drop"));
     if !members.is_empty() {
         flows.push("add table=0,priority=0,actions=goto_table:2".into());

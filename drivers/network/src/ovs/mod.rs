@@ -41,13 +41,14 @@ use crate::{
 
 const BRIDGE: &str = "scp-tunnels";
 const VXLAN: &str = "scp-vxlan";
-/// The tools would wait for a hung daemon forever.
+/// Timeout option for the tools, which would otherwise wait forever for a hung daemon.
 const TIMEOUT: &str = "--timeout=30";
-/// For requests that cost the daemons no work. Changes of security groups wait this long while one hangs.
+/// Timeout for requests that cost the daemons no work. Changes of security groups wait this long while one
+/// hangs.
 const PROBE_TIMEOUT: &str = "--timeout=10";
-/// Before that, Open vSwitch 3.1.0 starts no threads for the kernel's datapath.
+/// Minimum uptime: earlier after a boot, Open vSwitch 3.1.0 starts no threads for the kernel's datapath.
 const UPTIME_S_MIN: u64 = 10;
-/// sFlow samples one frame in so many, as Open vSwitch does by default.
+/// sFlow samples one in this many frames, as Open vSwitch does by default.
 const SAMPLING: u32 = 400;
 
 /// What an administrator has configured on this server.
@@ -63,15 +64,15 @@ pub struct OvsOptions {
 pub struct Ovs {
     local: IpAddr,
     options: OvsOptions,
-    /// Known once a datapath was usable.
+    /// The back end in use, which is set once a datapath has been usable.
     back_end: OnceLock<TunnelBackEnd>,
-    /// What the bridge was set up for, and how it was listed afterwards.
+    /// The underlay that the bridge was set up for, and the bridge's listing afterwards.
     prepared: Mutex<Option<(Underlay, String)>>,
     /// Why the last [`TunnelLayer::prepare`] got no answer.
     outage: Mutex<Option<Missing>>,
 }
 
-/// `commands` are separated by `--`, and contain no text with blanks.
+/// Runs `ovs-vsctl`. `commands` are separated by `--`, and contain no text with spaces.
 fn vsctl(commands: &str) -> Result<String, NetworkError> {
     let words: Vec<&str> = [TIMEOUT, "--"].into_iter().chain(commands.split_whitespace()).collect();
     tools::run("ovs-vsctl", &words, "")
@@ -84,7 +85,7 @@ fn change_flows(changes: &[String]) -> Result<(), NetworkError> {
     }
     let words = [TIMEOUT, "-O", "OpenFlow14", "--bundle", "add-flows", BRIDGE, "-"];
     tools::run("ovs-ofctl", &words, &(changes.join("\n") + "\n"))?;
-    // The datapath follows its cache of the old flows until that has been revalidated.
+    // Wait for revalidation, because until then the datapath follows its cache of the old flows.
     tools::run("ovs-appctl", &[TIMEOUT, "revalidator/wait"], "").map(drop)
 }
 
@@ -127,8 +128,9 @@ pub(crate) fn remove_bridge() -> Result<(), NetworkError> {
     vsctl(&format!("--if-exists del-br {BRIDGE}")).map(drop)
 }
 
-/// A kernel datapath that Open vSwitch 3.1.0 opens in the first seconds after a boot loses every packet, until it is closed
-/// with its last bridge. A bridge from before the reboot causes that.
+/// Works around a bug of Open vSwitch 3.1.0: a kernel datapath that it opens in the first seconds after a
+/// boot loses every packet, until it is closed with its last bridge. A bridge left from before the reboot
+/// triggers that.
 fn close_early_datapath() -> Result<(), NetworkError> {
     remove_bridge()?;
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
@@ -152,7 +154,7 @@ fn listing() -> String {
     format!("{}{flows:?}", settings.unwrap_or_default())
 }
 
-/// The bridge would take an interface away from the server.
+/// Rejects a mirror interface that the bridge would take away from the server.
 fn check_mirror(name: &str) -> Result<(), NetworkError> {
     let rows = seen::links()?;
     let is_used = |row: &LinkRow| {
@@ -181,7 +183,7 @@ impl Ovs {
         }
     }
 
-    /// Each call of a tool would wait for a hung daemon again, for each router.
+    /// Fails early in an outage, or each tool call for each router would wait for the hung daemon.
     fn check_outage(&self) -> Result<(), NetworkError> {
         let outage = lock(&self.outage).clone();
         outage.map(NetworkError::Lacks).map_or(Ok(()), Err)
@@ -222,10 +224,11 @@ impl Ovs {
             Ok::<_, NetworkError>(found.trim() == number.to_string())
         };
         if !has_port()? {
-            // Open vSwitch does not retry a port that failed.
+            // Delete the port so that it is recreated, because Open vSwitch does not retry a port that
+            // failed.
             vsctl(&format!("--if-exists del-port {VXLAN}"))?;
         }
-        // As the kernel's devices have it: over IPv6 they drop packets without a checksum.
+        // Match the kernel's devices, which drop packets without a checksum over IPv6.
         let options = format!(
             r#"key=flow,remote_ip=flow,local_ip="{local}",dst_port="{TUNNEL_PORT}",df_default="false",csum="true""#
         );
@@ -237,7 +240,8 @@ impl Ovs {
         ))?;
         let is_blocked = is_userspace && underlay.encryption == TunnelEncryption::On;
         let monitored = self.remove_stale_ports().and_then(|()| self.monitor());
-        // After the mirror: Open vSwitch 3.1 applies one to running connections only when flows change.
+        // Change the flows after the mirror: Open vSwitch 3.1 applies a mirror to running connections only
+        // when flows change.
         change_flows(&flows::admit(&if is_blocked { BTreeSet::new() } else { underlay.members.clone() }))?;
         monitored?;
         match has_port()? {
@@ -251,7 +255,7 @@ impl Ovs {
         }
     }
 
-    /// Open vSwitch remembers ports across a reboot, and a former mirror.
+    /// Removes stale ports. Open vSwitch remembers ports across a reboot, and also a former mirror.
     fn remove_stale_ports(&self) -> Result<(), NetworkError> {
         let (devices, ports) = (seen::devices()?, vsctl(&format!("list-ports {BRIDGE}"))?);
         for port in ports.lines().filter(|it| *it != VXLAN && Some(*it) != self.options.mirror.as_deref()) {
@@ -318,7 +322,7 @@ impl TunnelLayer for Ovs {
             return Ok(());
         }
         self.check_outage()?;
-        // A link that somebody deleted has left its port behind.
+        // Remove old ports first, because a link that another program deleted leaves its port behind.
         remove_ports(&tunnels.values().map(|tunnel| tunnel.id).collect::<Vec<_>>())?;
         let devices = seen::devices()?;
         for (link, Tunnel { router, id, local }) in tunnels {
@@ -334,7 +338,7 @@ impl TunnelLayer for Ovs {
                 tools::run("ip", &["netns", "exec", &namespace, "ethtool", "-K", link, "tx", "off"], "")?;
             }
             vsctl(&format!("add-port {BRIDGE} {port}"))?;
-            // Last: without this flow the link is not observed as a tunnel, and is replaced.
+            // Add this flow last. Without it the link is not observed as a tunnel, and is replaced.
             change_flows(&[flows::receive(*id, &port, *local)])?;
         }
         Ok(())

@@ -31,13 +31,14 @@ use crate::{
 pub(crate) const PROBE_PORT: u16 = 5302;
 /// The VXLAN header of a tunnel probe. Its network identifier is above [`NetNumber::MAX`].
 pub(crate) const TUNNEL_PROBE: u64 = 0x0800_0000_ffff_ff00;
-/// Probes are sent in one of so many rounds.
+/// Probes are sent once in this many rounds.
 const SEND_EVERY: u32 = 4;
-/// Failed local probes in a row that make a verdict.
+/// Number of consecutive failed local probes after which a path counts as blocked.
 const FAILURES_MIN: u32 = 2;
-/// Rounds without a peer's probe that make a verdict. The peer's rounds may be slower than this node's.
+/// Number of rounds without a peer's probe after which the path counts as blocked. The peer's rounds may be
+/// slower than this node's.
 const SILENT_ROUNDS_MIN: u32 = 4 * SEND_EVERY;
-/// Local probes cross no wire.
+/// Timeout of a local probe, which does not leave the server.
 const ARRIVES_WITHIN: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Default)]
@@ -63,7 +64,7 @@ impl Firewall {
         self.receive(own, &if round.is_current { predecessors } else { BTreeSet::new() });
         if self.rounds.is_multiple_of(SEND_EVERY) {
             for peer in successors {
-                // The peer reports probes that cannot be sent.
+                // Ignore send errors, because the peer reports the missing probes.
                 let _ = send_through_tunnel(round, own, peer);
             }
             self.probe_locally(round, shared);
@@ -93,7 +94,8 @@ impl Firewall {
         }
     }
 
-    /// A probe that cannot be sent proves nothing about a firewall, and neither does a resolver that answers nobody.
+    /// Runs the local probes. A probe that cannot be sent proves nothing about a firewall, and neither does a
+    /// resolver that answers no queries at all.
     fn probe_locally(&mut self, round: &ProbeRound, shared: &Shared) {
         let mut routed = round.order.routers.iter().filter(|(_, router)| router.lan.is_none());
         let lost = routed.find_map(|(router, _)| {
@@ -148,7 +150,8 @@ fn send_through_tunnel(round: &ProbeRound, own: IpAddr, peer: IpAddr) -> io::Res
     socket.send_to(&packet, (peer, TUNNEL_PORT)).map(drop)
 }
 
-/// Runs in the router's namespace. The packet is built by hand, because the kernel would deliver it without the server.
+/// Probes whether the server forwards packets. Runs in the router's namespace. The packet is built by hand,
+/// because the kernel would otherwise deliver it without passing through the server.
 fn is_forwarded(router: NetNumber) -> io::Result<bool> {
     let to = names::transit_address(router, End::Router);
     let receiver = UdpSocket::bind((to, PROBE_PORT))?;
@@ -186,7 +189,7 @@ fn foreign_chain(hook: &str) -> Option<String> {
 }
 
 fn legacy_chain(hook: &str) -> Option<String> {
-    // Listing a table that is not loaded would load it.
+    // Check that the table is loaded first, because listing it would load it.
     fs::read_to_string("/proc/thread-self/net/ip_tables_names").ok().filter(|it| it.contains("filter"))?;
     let chain = hook.to_uppercase();
     let rules = tools::run("iptables-legacy", &["-S", &chain], "").ok()?;

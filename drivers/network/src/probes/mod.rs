@@ -29,7 +29,7 @@ pub struct ProbeRound {
 /// The verdicts after a round.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Probed {
-    /// In the order of [`NodeNetwork::uplinks`]; `None` until there have been enough rounds.
+    /// Uplink states in the order of [`NodeNetwork::uplinks`]; `None` until there have been enough rounds.
     pub uplinks: Vec<Option<UplinkState>>,
     pub blocked: Vec<Blocked>,
 }

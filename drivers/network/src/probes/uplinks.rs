@@ -19,7 +19,7 @@ use crate::{
     watch::Watch,
 };
 
-/// Equal outcomes in a row that make a verdict.
+/// Number of consecutive equal probe results needed to decide an uplink's state.
 const VERDICT_ROUNDS: u32 = 4;
 /// The rounds after a takeover or an interruption in which an address is announced again. They span two minutes, because
 /// a switch port can discard frames long after it has a carrier (spanning tree, LACP).
@@ -36,7 +36,7 @@ pub(super) struct Uplinks {
 struct History {
     rounds: u32,
     last: Option<UplinkState>,
-    /// For how many rounds `last` has been the outcome.
+    /// Number of consecutive rounds with the outcome `last`.
     streak: u32,
     /// The kernel's counter, which also shows an interruption between two rounds.
     carrier_changes: String,
@@ -127,7 +127,8 @@ impl History {
         if due.is_empty() {
             return Ok(());
         }
-        // An announcement would take an address from a node to which it has just moved.
+        // Probe first, because an announcement would take an address back from a node to which it has just
+        // moved.
         let contested = arp::ask(speaker, &due)?.into_keys().collect();
         arp::announce(speaker, &(&(&due - &contested) & &held_now()))
     }

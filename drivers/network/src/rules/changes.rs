@@ -14,10 +14,10 @@ use scp_model::{
 use super::{Ruleset, router::rules};
 use crate::{golden::shop, tools};
 
-/// Each runs nft six times.
+/// Number of cases, each of which runs nft six times.
 const CASES: u32 = 20;
 
-/// Routers that have in common what two neighbouring orders have.
+/// Generates routers that overlap as much as two consecutive desired states do.
 fn router() -> impl Strategy<Value = Router> {
     let rule = (1u16..4, 0u128..3).prop_map(|(port, group)| Rule {
         protocol: Protocol::Tcp { first: port, last: port },
@@ -49,9 +49,9 @@ fn router() -> impl Strategy<Value = Router> {
     )
 }
 
-/// What is listed after these were loaded one after the other, in a network namespace that is gone then.
+/// The listing after loading these scripts in order, in a temporary network namespace.
 fn listed(scripts: &[&str]) -> Vec<String> {
-    // Each on its own: nft takes what it reads at once for one step.
+    // Load each separately: nft treats all that it reads together as one step.
     let dir = tempfile::tempdir().expect("there is room for rules");
     let mut command = String::from("set -e; ");
     for (place, script) in scripts.iter().enumerate() {
@@ -62,7 +62,7 @@ fn listed(scripts: &[&str]) -> Vec<String> {
     command.push_str("nft -s list ruleset");
     let listed =
         tools::run("unshare", &["--net", "sh", "-c", &command], "").expect("the rules are understood");
-    // One by one: their order is that in which they were made, which tells nothing.
+    // Compare the parts separately: they are listed in creation order, which is irrelevant.
     let mut parts = vec![String::new()];
     for line in listed.lines() {
         if line.starts_with("table")

@@ -10,20 +10,20 @@ use crate::{NetworkError, tools};
 /// Which rules of a namespace are ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// A router's namespace has no others.
+    /// All tables, since a router's namespace has no foreign ones.
     All,
     /// The table `inet scp`.
     Table,
 }
 
-/// What is known of them since they were loaded.
+/// What is known about the rules since they were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Since {
-    /// The kernel told of no change.
+    /// The kernel reported no change.
     Untouched,
-    /// The kernel told of one.
+    /// The kernel reported a change.
     Touched,
-    /// They have to be looked at.
+    /// The rules have to be checked.
     Unknown,
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum Since {
 pub(crate) struct Kept {
     scope: Scope,
     loaded: Option<Ruleset>,
-    /// How that is listed, once it was looked at.
+    /// How `nft` lists the loaded rules, once that has been read.
     listing: Option<String>,
 }
 
@@ -40,7 +40,7 @@ impl Kept {
         Self { scope, loaded: None, listing: None }
     }
 
-    /// Has these rules be there; says whether somebody else had changed them.
+    /// Ensures that these rules are loaded, and returns whether another program had changed them.
     pub(crate) fn ensure(&mut self, wanted: &Ruleset, since: Since) -> Result<bool, NetworkError> {
         let is_touched = self.loaded.is_some()
             && match since {
@@ -53,7 +53,8 @@ impl Kept {
             self.listing = None;
             self.load(wanted, changes.as_deref())?;
             if since == Since::Unknown {
-                // Nobody else tells what is done to them from now on.
+                // Save a listing to compare with later, because no notifications will report changes to these
+                // rules.
                 self.listing = Some(self.listed()?);
             }
         }
@@ -68,7 +69,8 @@ impl Kept {
         Ok(has_changed)
     }
 
-    /// `changes`: what makes them of those that are there; none: these are not known.
+    /// Loads the wanted rules. `changes` turns the current rules into them, and is `None` if the current ones
+    /// are unknown.
     fn load(&self, wanted: &Ruleset, changes: Option<&str>) -> Result<(), NetworkError> {
         match changes.map(|changes| tools::run("nft", &["-f", "-"], changes)) {
             Some(Ok(_)) => return Ok(()),
@@ -84,14 +86,14 @@ impl Kept {
         tools::run("nft", &["-f", "-"], &format!("{others}{}", wanted.whole())).map(drop)
     }
 
-    /// Has none of them be there, of a table that others are beside.
+    /// Removes all our rules, from a table that coexists with others.
     pub(crate) fn remove(&mut self) -> Result<(), NetworkError> {
         self.loaded = None;
-        // Made first: it may not be there.
+        // Create the table first, because deleting a missing one fails.
         tools::run("nft", &["-f", "-"], "table inet scp {}\ndelete table inet scp\n").map(drop)
     }
 
-    /// Without what counts and ages by itself.
+    /// Lists the rules without counters and expiry times, which change by themselves.
     fn listed(&self) -> Result<String, NetworkError> {
         let words: &[&str] = match self.scope {
             Scope::All => &["-s", "list", "ruleset"],

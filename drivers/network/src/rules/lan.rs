@@ -21,7 +21,8 @@ fn uses_foreign_dhcp(router: &Router) -> bool {
     router.segments.values().flat_map(|it| &it.subnets).all(|subnet| subnet.options.has_no_dhcp)
 }
 
-/// Precedes the rule that drops the replies of DHCP servers.
+/// The rule that admits a foreign DHCP server's replies. It precedes the rule that drops the replies of DHCP
+/// servers.
 pub(super) fn foreign_dhcp_rule(router: &Router) -> Option<String> {
     let rule = format!("meta mark {FROM_LAN_MARK} udp sport 67 udp dport 68 accept");
     (router.lan.is_some() && uses_foreign_dhcp(router)).then_some(rule)
@@ -32,12 +33,14 @@ pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &L
     bridge.set("local_macs", "type ether_addr").extend(macs);
     let (from, to) = (format!("iifname \"{LAN}\""), format!("oifname \"{LAN}\""));
     let mut arriving = vec![
-        // A guest with a static configuration sends this to the LAN's gateway.
+        // Redirect metadata requests to the router, because a guest with a static configuration sends them to
+        // the LAN's gateway.
         format!(
             "iifname \"p-*\" ip daddr {METADATA} ether daddr set {} meta pkttype set host",
             names::mac(GATEWAY_MAC)
         ),
-        // The node copies every broadcast to every bridged network, also to the one that sent it.
+        // Drop our guests' own frames: the node copies every broadcast to every bridged network, including
+        // the sender's.
         format!("{from} ether saddr @local_macs drop"),
         format!("{from} ether type != {{ ip, arp }} drop"),
         format!("{from} ip saddr {METADATA} drop"),

@@ -23,19 +23,20 @@ pub(crate) struct Table {
     pub(crate) chains: BTreeMap<String, Chain>,
 }
 
-/// A set, or a map: its elements have something behind them then.
+/// An nftables set, or a map if its elements have values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Set {
     /// `set` or `map`.
     word: &'static str,
-    /// `type ipv4_addr : verdict`.
+    /// The set's type, such as `type ipv4_addr : verdict`.
     of: &'static str,
     pub(crate) elements: Entries,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Chain {
-    /// Where packets enter it: `type filter hook forward priority filter; policy accept;`. None: it is jumped to.
+    /// The chain's hook, such as `type filter hook forward priority filter; policy accept;`. `None` for a
+    /// chain that is only jumped to.
     hook: Option<&'static str>,
     rules: Vec<String>,
 }
@@ -69,7 +70,7 @@ impl Table {
     }
 }
 
-/// `{ a, b : jump c }`.
+/// Formats elements as `{ a, b : jump c }`.
 fn braces<'a>(elements: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     let element = |(key, rest): (&String, &String)| match rest.is_empty() {
         true => key.clone(),
@@ -79,11 +80,11 @@ fn braces<'a>(elements: impl Iterator<Item = (&'a String, &'a String)>) -> Strin
 }
 
 impl Ruleset {
-    /// Everything again, in one step: no packet meets half of it.
+    /// Returns a script that replaces all tables atomically, so that no packet sees a partial ruleset.
     pub(crate) fn whole(&self) -> String {
         let mut text = String::new();
         for (name, table) in &self.0 {
-            // Deleting what may not be there: it is made first.
+            // Create the table first, because deleting a missing one fails.
             write!(text, "table {name} {{}}\ndelete table {name}\ntable {name} {{\n").expect(WRITES);
             for (name, set) in &table.sets {
                 writeln!(text, "  {} {name} {{ {}; }}", set.word, set.of).expect(WRITES);
@@ -96,7 +97,7 @@ impl Ruleset {
                 text.push_str("  }\n");
             }
             text.push_str("}\n");
-            // Behind the chains that they lead to.
+            // Add the elements after the chains that they jump to.
             for (set, elements) in table.sets.iter().filter(|(_, set)| !set.elements.is_empty()) {
                 let elements = braces(elements.elements.iter());
                 writeln!(text, "add element {name} {set} {elements}").expect(WRITES);
@@ -105,7 +106,7 @@ impl Ruleset {
         text
     }
 
-    /// What makes `old`, of which nothing was touched, into this. Empty: nothing.
+    /// The commands that turn an untouched `old` into this ruleset; empty if nothing differs.
     pub(crate) fn changes(&self, old: &Self) -> String {
         let mut text = String::new();
         for (name, table) in &self.0 {
@@ -121,7 +122,8 @@ impl Ruleset {
 const WRITES: &str = "a string takes all";
 
 impl Table {
-    /// New chains before the elements that lead to them, old ones after.
+    /// Writes the changes from `old`. New chains are added before the elements that jump to them, and old
+    /// ones are deleted afterwards.
     fn changes(&self, old: &Self, table: &str, text: &mut String) {
         let mut say = |line: String| writeln!(text, "{line}").expect(WRITES);
         let new_sets = self.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name));

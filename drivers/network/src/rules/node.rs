@@ -26,11 +26,11 @@ use crate::{
     probes::firewall::{PROBE_PORT, TUNNEL_PROBE},
 };
 
-/// Where the routers' DNS servers ask for names of the outside. Not 53: the server may have a resolver of its own there, on
-/// all addresses.
+/// The port at which the routers' DNS servers resolve external names. Not 53, where the server may have its
+/// own resolver on all addresses.
 pub(crate) const RESOLVER_PORT: u16 = 5301;
 
-/// What the rules follow from.
+/// The inputs from which the rules are derived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Surroundings {
     /// This node's mesh address.
@@ -43,7 +43,7 @@ pub(crate) struct Surroundings {
     pub(crate) tenants: BTreeMap<ProjectId, Tenant>,
     /// TCP ports of floating IPs that this node forwards.
     pub(crate) forwarded: BTreeSet<(Ipv4Addr, u16)>,
-    /// Interfaces that forwarded nothing before we had them do it.
+    /// Interfaces on which forwarding was off before this driver enabled it.
     pub(crate) opened: BTreeSet<String>,
     pub(crate) own: Option<OwnFloating>,
 }
@@ -64,7 +64,8 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     add_own(&mut table, around.own.as_ref());
     table.chain("perimeter", Chain::new(steps.iter().map(|step| step_rule(*step)).collect()));
 
-    // Tunnels carry connections that their routers track already; tracked here, too, they would fill this table.
+    // Do not track tunnel packets: the routers already track the connections inside, and tracking them here
+    // too would fill the conntrack table.
     let own = around.own_address;
     let (family, members) = if own.is_ipv4() { ("ip", "@members4") } else { ("ip6", "@members6") };
     let received = format!("udp dport {TUNNEL_PORT} {family} daddr {own} {family} saddr {members}");
@@ -72,7 +73,7 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     let (mut incoming, mut outgoing) = (vec![format!("{received} notrack")], vec![format!("{sent} notrack")]);
     if around.encryption == TunnelEncryption::On {
         incoming.push(format!("{received} iifname != \"{WIREGUARD}\" drop"));
-        // To any address: a removed member may still be a destination.
+        // Drop unencrypted VXLAN to any address, because a removed member may still be a destination.
         outgoing.push(format!("udp dport {TUNNEL_PORT} oifname != \"{WIREGUARD}\" drop"));
     }
     if around.has_ovs {
@@ -86,7 +87,7 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
 
     let input = "type filter hook input priority filter; policy accept;";
     table.chain("input", Chain::hooked(input, input_rules(&received)));
-    // A tunnel probe passes all other tables as VXLAN, and only then turns to its receiver.
+    // A tunnel probe passes all other tables as VXLAN, and is only then redirected to its receiver.
     let last = "type filter hook input priority 1000000; policy accept;";
     let probe = format!("{received} @th,64,64 {TUNNEL_PROBE:#x} udp dport set {PROBE_PORT}");
     table.chain("probes", Chain::hooked(last, vec![probe]));
@@ -104,8 +105,8 @@ fn elements(keys: impl IntoIterator<Item: ToString>) -> Entries {
     keys.into_iter().map(|key| (key.to_string(), String::new())).collect()
 }
 
-/// Closes the server's own floating address but for its ports. This happens before destination NAT, which would lead past
-/// the input chain to ports that others (Docker) publish on every local address.
+/// Blocks all but the configured ports of the server's own floating IP. This happens before destination NAT,
+/// which would bypass the input chain and reach ports that others (Docker) publish on every local address.
 fn add_own(table: &mut Table, own: Option<&OwnFloating>) {
     table.set("own", "type ipv4_addr").extend(elements(own.map(|own| own.address)));
     table.set("own_ports", "type inet_service").extend(elements(own.iter().flat_map(|own| &own.ports)));
@@ -114,7 +115,7 @@ fn add_own(table: &mut Table, own: Option<&OwnFloating>) {
     let rules = [
         "tcp dport @platform_ports drop",
         "tcp dport @own_ports accept",
-        // Path MTU discovery needs the errors.
+        // Accept ICMP errors, which path MTU discovery needs.
         "icmp type { echo-request, destination-unreachable, time-exceeded } accept",
         "drop",
     ];
@@ -159,14 +160,15 @@ fn step_rule(step: Step) -> String {
     format!("{matching} {}", if step.accepts() { "accept" } else { "drop" })
 }
 
-/// `tunnel` matches what members send to this node's tunnels, whose socket listens on every address.
+/// Builds the input rules. `tunnel` matches what members send to this node's tunnels, whose socket listens on
+/// every address.
 fn input_rules(tunnel: &str) -> Vec<String> {
     let mut rules = vec![
         format!("iifname \"{TRANSIT_PREFIX}*\" jump from_guests"),
         format!("{tunnel} accept"),
         format!("udp dport {TUNNEL_PORT} drop"),
     ];
-    // The resolver is there for routers and for its own health check, whatever way others find to it.
+    // Only routers and the resolver's health check may use the resolver, even if other routes reach it.
     rules.extend(
         ["udp", "tcp"]
             .map(|it| format!("iifname != \"lo\" ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} drop")),
@@ -174,20 +176,22 @@ fn input_rules(tunnel: &str) -> Vec<String> {
     rules
 }
 
-/// Replies of floating IPs pass, also to clients that a guest could not connect to.
+/// Rules that accept replies from floating IPs, even to clients that a guest could not connect to, and then
+/// limit new connections.
 fn replies_then_limit() -> Vec<String> {
     ["ct direction reply accept", "ct state related accept", "ct state new iifname vmap @outbound"]
         .map(Into::into)
         .into()
 }
 
-/// To the server itself, whichever of its addresses is asked for. No packet returns from this chain.
+/// Rules for traffic from guests to the server itself, at any of its addresses. No packet returns from this
+/// chain.
 fn from_guests() -> Vec<String> {
     let mut rules = replies_then_limit();
     rules.extend(["udp", "tcp"].map(|it| format!("ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} accept")));
     // The chain `to_own` has dropped what is not for its ports.
     rules.push("ip daddr @own accept".into());
-    // Also at an address that the server got after these rules were made.
+    // This also covers an address that the server got after these rules were made.
     rules.push(format!("{TO_PLATFORM_PORT} drop"));
     rules.extend(["jump perimeter".into(), "drop".into()]);
     rules
@@ -210,7 +214,8 @@ fn forward_rules(opened: &BTreeSet<String>) -> Vec<String> {
 
 fn to_outside() -> Vec<String> {
     let mut rules = replies_then_limit();
-    // Who only listens to a guest is spoken to first when the address has come here. That begins no connection.
+    // After the address has moved here, a guest may send first on an existing connection whose client only
+    // listens. Accept such packets; they cannot open a connection.
     rules.push(format!(
         "ip saddr . tcp sport @forwarded tcp flags & (syn | ack) == ack ip daddr != @servers \
          ip daddr != {{ {TRANSIT}, 169.254.0.0/16 }} accept"

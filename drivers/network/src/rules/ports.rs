@@ -24,9 +24,9 @@ use crate::{
     names::{self, GATEWAY_MAC, METADATA, OUTSIDE},
 };
 
-/// The mark of packets that need no ingress rule.
+/// The mark of packets that are accepted without an ingress rule.
 const PASS_MARK: &str = "0x2";
-/// The marks of egress policies lie above those that have other meanings.
+/// Egress policy marks are shifted above the bits that have other meanings.
 const EGRESS_MARK_SHIFT: u32 = 8;
 
 fn local_ports(router: &Router) -> impl Iterator<Item = &LocalPort> {
@@ -73,7 +73,8 @@ pub(super) fn add_disabled(bridge: &mut Table, router: &Router) {
     bridge.set("disabled", "type ifname").extend(disabled.map(|port| (tap(port), String::new())));
 }
 
-/// What a guest needs whatever its egress rules say: replies, neighbour discovery, DHCP, its router's DNS, and metadata.
+/// Traffic that a guest needs regardless of its egress rules: replies, neighbour discovery, DHCP, its
+/// router's DNS, and metadata.
 const ALWAYS_OUT: &str = "
     meta mark set 0
     ct state related accept
@@ -87,7 +88,8 @@ const ALWAYS_OUT: &str = "
     ip6 daddr @gateway6 tcp dport 53 accept
 ";
 
-/// Egress rules see the destination that the guest named, so their chain precedes destination NAT.
+/// Adds the egress rules. They match the destination that the guest addressed, so their chain precedes
+/// destination NAT.
 pub(super) fn add_egress(bridge: &mut Table, inet: &mut Table, router: &Router) {
     add_addresses(inet, "gateway", gateways(router));
     let policies: BTreeSet<_> = local_ports(router).filter_map(|port| port.filter.egress.as_ref()).collect();
@@ -132,11 +134,13 @@ pub(super) fn add_pairs(bridge: &mut Table, inet: &mut Table, router: &Router) {
     inet.chain("output", Chain::hooked("type filter hook output priority filter; policy accept;", own));
 }
 
-/// Accepts frames from the port's further addresses. Other frames return, and are checked against its own addresses.
+/// Accepts frames from the port's additional addresses (address pairs). Other frames return, and are checked
+/// against the port's own addresses.
 fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
     let mut rules = vec![
         format!("ether saddr {} drop", names::mac(GATEWAY_MAC)),
-        // The source address tells the metadata service whose user data to serve.
+        // Address pairs do not apply to the metadata service, because the source address decides whose user
+        // data it serves.
         format!("ip daddr {METADATA} return"),
     ];
     rules.extend(lines("ip saddr @platform4 drop\narp saddr ip @platform4 drop\nip6 saddr @platform6 drop"));
@@ -166,10 +170,11 @@ fn from_pairs(port: &LocalPort, platform: &[IpAddr]) -> Vec<String> {
     rules
 }
 
-/// Applies the port's ingress rules to packets for its further addresses.
+/// Applies the port's ingress rules to packets for its additional addresses (address pairs).
 fn to_pairs(port: &LocalPort, router: &Router) -> Vec<String> {
     let ranges = outermost(port.filter.pairs.iter().map(|(range, _)| *range));
-    // A pair may cover another guest's address, but the replies with that guest's user data are not for this one.
+    // An address pair may cover another guest's address, but metadata replies with that guest's user data
+    // must not reach this port.
     let mut rules = vec!["ether type != { ip, ip6 } drop".to_owned(), format!("ip saddr {METADATA} drop")];
     for word in ["ip", "ip6"] {
         let own: Vec<_> = ranges.iter().filter(|it| family(**it) == word).map(ToString::to_string).collect();
@@ -200,7 +205,8 @@ pub(super) fn add_listeners(bridge: &mut Table, router: &Router) {
             let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
             let broadcasts: String = subnets.map(|subnet| format!(", {}", subnet.range.last())).collect();
             rules.push(format!("ip daddr != {{ 224.0.0.0/4, 255.255.255.255{broadcasts} }} return"));
-            // Switches stop sending a group to hosts that miss their queries. The first fragment decides about a packet.
+            // Accept IGMP, because switches stop sending a multicast group to hosts that miss their queries.
+            // Accept later fragments, because the first fragment decides.
             rules.extend(lines("ip protocol igmp accept\nip frag-off & 0x1fff != 0 accept"));
         } else {
             rules.push("ip daddr != 224.0.0.18 return".into());

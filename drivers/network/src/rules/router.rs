@@ -36,7 +36,7 @@ use crate::{
     probes::firewall::PROBE_PORT,
 };
 
-/// Of all that is in the namespace. `mtu`: what its guests are told.
+/// The rules for the entire namespace. `mtu` is the MTU advertised to its guests.
 pub(crate) fn rules(router: &Router, mtu: u32) -> Ruleset {
     let here: Vec<_> = router.segments.values().flat_map(|segment| &segment.here).collect();
     let (mut bridge, mut inet) = (guard(&here), filter(router, &here));
@@ -72,7 +72,7 @@ pub(super) fn lines(text: &str) -> Vec<String> {
     text.lines().map(str::trim).filter(|line| !line.is_empty()).map(Into::into).collect()
 }
 
-/// With IPv6 the address that each interface has of itself.
+/// The port's addresses, including the IPv6 address that each interface assigns to itself.
 fn addresses(port: &LocalPort) -> impl Iterator<Item = IpAddr> {
     port.addresses.iter().copied().chain([IpAddr::V6(names::link_local(port.mac))])
 }
@@ -110,7 +110,7 @@ fn guard(ports: &[&LocalPort]) -> Table {
             }
         }
     }
-    // Before br_netfilter and whatever else looks at a frame.
+    // Run before br_netfilter and anything else that inspects a frame.
     let from = "type filter hook prerouting priority -300; policy accept;";
     table.chain("prerouting", Chain::hooked(from, lines("iifname \"p-*\" jump from_guest")));
     table.chain("from_guest", Chain::new(lines(FROM_GUEST)));
@@ -120,7 +120,8 @@ fn guard(ports: &[&LocalPort]) -> Table {
     table
 }
 
-/// A frame with a VLAN's tag would pass by the rules for IP and be heard all the same where its VLAN is 0.
+/// Rules for frames from a guest. A VLAN-tagged frame must be dropped: it would bypass the IP rules, and
+/// still be accepted if its VLAN is 0.
 const FROM_GUEST: &str = "
     ether type { 8021q, 8021ad } drop
     iifname @disabled drop
@@ -139,7 +140,8 @@ const FROM_GUEST: &str = "
     drop
 ";
 
-/// What is sent to all, or to an address that is not the guest's, would pass by what may come in at its port.
+/// Rules for frames to a guest. Broadcasts, and packets to an address that is not the guest's, would
+/// otherwise bypass its port's ingress rules.
 const TO_GUEST: &str = "
     oifname @disabled drop
     ether type arp accept
@@ -179,9 +181,10 @@ fn filter(router: &Router, ports: &[&LocalPort]) -> Table {
     let arrival = "type filter hook prerouting priority mangle; policy accept;";
     let arrived = match &router.entrance {
         Some(entrance) => answer_through(&mut table, entrance),
-        // Clients come through the LAN's own router.
+        // On a bridged network, clients come through the LAN's own router, so nothing is dropped.
         None if router.lan.is_some() => vec![],
-        // Of a node that has not heard yet that it is the entrance no more. It would leave a connection that is in the way.
+        // Drop traffic from a node that does not know yet that it is no longer the entrance. It would leave a
+        // conflicting connection.
         None => vec![format!("{FROM_ENTRANCE} drop")],
     };
     table.chain("entrance", Chain::hooked(arrival, arrived));
@@ -203,7 +206,7 @@ fn service_rules(service: &Service) -> impl Iterator<Item = String> {
     let Service { address, first_port, last_port, outside } = service;
     let family = if address.is_ipv4() { "ip" } else { "ip6" };
     let meant = format!("{family} daddr {address} tcp dport {first_port}-{last_port} accept");
-    // Whoever comes from outside does so by a floating address.
+    // External clients always arrive through a floating IP.
     let ranges = outside.iter().filter(|range| range.is_ipv4() == address.is_ipv4());
     let admitted = ranges
         .map(|range| format!("iifname \"{OUTSIDE}\" ct status dnat {} ", Peer::Source.in_range(*range)));
@@ -212,16 +215,17 @@ fn service_rules(service: &Service) -> impl Iterator<Item = String> {
 }
 
 fn forward_rules(router: &Router) -> Vec<String> {
-    // Nobody outside is taken for a guest.
+    // Drop packets from outside that spoof a guest's address.
     let mut rules = vec![format!("iifname \"{OUTSIDE}\" ip saddr @inside drop")];
-    // Who came by another node would not know this one's address.
+    // Drop replies to a client that came through another node, because it would not recognise this node's
+    // address.
     rules.push(format!("oifname \"{OUTSIDE}\" meta mark {ENTRANCE_MARK} drop"));
     rules.extend(ports::unrouted_rules(router));
     rules.extend(lan::foreign_dhcp_rule(router));
     rules.extend(lines(FORWARD));
-    // From here it is forwarded to a port elsewhere. That node knows what may come in there.
+    // This traffic is forwarded to a port on another node, which applies the ingress rules.
     rules.push(format!("iifname \"{OUTSIDE}\" ct status dnat accept"));
-    // What is not for a port of this node, or for one elsewhere, is for the outside.
+    // The remaining traffic matches no port on any node, so it is meant for the outside.
     rules.push(format!("iifname \"{OUTSIDE}\" drop"));
     rules.push(format!("ip daddr {TRANSIT} drop"));
     if !router.has_way_out {
@@ -230,7 +234,7 @@ fn forward_rules(router: &Router) -> Vec<String> {
     rules
 }
 
-/// The first three once more, now that fragments are put together.
+/// Rules of the forward chain. The first three are repeated here, where fragments have been reassembled.
 const FORWARD: &str = "
     udp sport { 67, 547 } drop
     icmpv6 type { nd-router-advert, nd-redirect } drop
@@ -242,7 +246,7 @@ const FORWARD: &str = "
     ip6 daddr vmap @to_port6
 ";
 
-/// What a guest may ask of its gateway.
+/// The traffic that a guest may send to its gateway.
 const INPUT: &str = "
     iifname \"lo\" accept
     ct state { established, related } accept
@@ -314,7 +318,7 @@ pub(super) fn policy_rules(
     allowed.chain(["drop".into()]).collect()
 }
 
-/// None: it allows nothing.
+/// Returns `None` if the protocol matches nothing.
 pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
     let ports = |name: &str, first: u16, last: u16| match first.cmp(&last) {
         Ordering::Less => Some(format!("{name} dport {first}-{last} ")),
@@ -336,12 +340,15 @@ pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
     }
 }
 
-/// Guests speak with their own addresses only: who has another one comes from outside, through the router on another node.
+/// Matches packets that entered through the router on another node. Guests may only use their own source
+/// addresses, so any other source is external.
 const FROM_ENTRANCE: &str = "iifname \"br*\" ip saddr != @inside ip daddr @inside";
 
-/// What guests answer to those who came by the entrance goes back through it: there it gets the address that they asked for.
+/// Routes guests' replies back through the entrance (the node that forwards the router's ports) if the client
+/// came through it. There they get the address that the client used.
 ///
-/// The state of a connection says which it is. Where there is none any more, since the entrance was here, the port does.
+/// The connection's state identifies such replies. If that state is gone because this node used to be the
+/// entrance, the port number does.
 fn answer_through(table: &mut Table, entrance: &Entrance) -> Vec<String> {
     for (set, _) in ANSWERS {
         table.set(set, "type ipv4_addr . inet_service");
@@ -357,7 +364,7 @@ fn answer_through(table: &mut Table, entrance: &Entrance) -> Vec<String> {
     let mark = format!("ct mark set {ENTRANCE_MARK}");
     let mut rules = vec![format!("{FROM_ENTRANCE} ct direction original {mark}")];
     rules.extend(ANSWERS.map(|(set, port)| {
-        // Who has a floating address of its own is known by that.
+        // A guest that has its own floating IP uses that address.
         format!(
             "ct direction original ip daddr != @inside ip saddr != @ways_out ip saddr . {port} @{set} {mark}"
         )
@@ -366,13 +373,14 @@ fn answer_through(table: &mut Table, entrance: &Entrance) -> Vec<String> {
     rules
 }
 
-/// Guests' ports to which another node forwards, and what is looked up in them.
+/// Sets of guests' ports to which another node forwards, each with its lookup key.
 const ANSWERS: [(&str, &str); 2] = [("answers_tcp", "tcp sport"), ("answers_udp", "udp sport")];
 
-/// Floating addresses, into the ports' own and back.
+/// Translates floating IPs to the ports' own addresses and back.
 ///
-/// A guest that asks for an address that leads to itself would be answered by itself, past the router. It asks as if from
-/// outside, under that address: its packets go to the node and come back.
+/// A guest that connects to its own floating IP would answer itself, bypassing the router. Such a connection
+/// is therefore treated as coming from outside, under the floating IP: its packets go to the node and come
+/// back.
 fn translate(table: &mut Table, floating: &[Floating]) {
     table.map("in", "type ipv4_addr : ipv4_addr");
     table.map("out", "type ipv4_addr : ipv4_addr");
@@ -422,7 +430,8 @@ fn translate(table: &mut Table, floating: &[Floating]) {
     table.chain("postrouting", Chain::hooked(hook, back.collect()));
 }
 
-/// Maps of forwarded ports, and what is looked up in them.
+/// Maps of forwarded ports, each with its lookup key.
 const INTO: [(&str, &str); 2] = [("in_tcp", "tcp dport"), ("in_udp", "udp dport")];
-/// The same the other way: what a guest sends from there of itself, or while no connection is known, is seen as the rest.
+/// The reverse maps of forwarded ports. They translate packets that a guest sends from such a port on its
+/// own, or while no connection is tracked, like all others.
 const BACK: [(&str, &str); 2] = [("out_tcp", "tcp sport"), ("out_udp", "udp sport")];

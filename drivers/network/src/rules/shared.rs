@@ -11,7 +11,8 @@ use crate::{
     names::{self, GATEWAY_MAC},
 };
 
-/// DHCP and router advertisements stay on their node, and so do requests for addresses that every node has.
+/// Rules for which broadcasts reach the other nodes. DHCP and router advertisements stay on their node, and
+/// so do requests for addresses that every node has.
 const TO_ALL_NODES: &str = "
     arp operation request arp daddr ip @platform4 drop
     ether type arp accept

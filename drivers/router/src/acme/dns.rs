@@ -8,13 +8,13 @@ use tokio::{io::AsyncWriteExt, process::Command, time::Instant};
 
 const PROGRAM_LIMIT: Limit = Limit::Deadline(Duration::from_secs(30));
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// For a secondary server that answers without the record.
+/// Maximum wait for a secondary server that responds without the record.
 const PROPAGATION_MAX: Duration = Duration::from_secs(300);
 /// A firewall may block queries to secondary servers. They are assumed to have the record after this time.
 const PROPAGATION_ASSUMED: Duration = Duration::from_secs(60);
 const DNS_PORT: u16 = 53;
 
-/// Both names end with a dot.
+/// A DNS record. Both names end with a dot.
 pub(super) struct Record<'a> {
     server: &'a DnsUpdates,
     zone: String,
@@ -99,7 +99,7 @@ impl<'a> Record<'a> {
         if output.status.success() {
             return Ok(());
         }
-        // nsupdate quotes a key that it cannot use.
+        // Mask the secret, because nsupdate quotes a key that it cannot use.
         let message = String::from_utf8_lossy(&output.stderr).replace(&key.secret, "***");
         let advice = match () {
             () if message.contains("BADTIME") || message.contains("clocks") => "compare the servers' clocks",
@@ -112,7 +112,8 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The first field of each record with this name and type; none if the server is not authoritative for the name.
+/// The first field of each record with this name and type, or `None` if the server is not authoritative for
+/// the name.
 async fn query(server: &str, port: u16, name: &str, kind: &str) -> io::Result<Option<Vec<String>>> {
     let mut command = Command::new("dig");
     command.args(["-r", "+noall", "+comments", "+answer", "+norecurse", "+time=3", "+tries=2", "-p"]);

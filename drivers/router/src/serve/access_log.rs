@@ -65,7 +65,7 @@ impl AccessLog {
         }
     }
 
-    /// None: there was nothing to write.
+    /// Returns `None` if there was nothing to write.
     pub async fn flush(&self) -> Option<io::Result<()>> {
         let Buffered { by_owner, bytes } = std::mem::take(&mut *lock(&self.buffered));
         if bytes == 0 {
@@ -91,6 +91,6 @@ fn append(dir: &Path, lines: &[u8]) -> io::Result<()> {
     }
     let mut file = File::options().create(true).append(true).mode(0o600).open(&path)?;
     let length = file.metadata()?.len();
-    // A full disk must not leave half a line.
+    // Truncate on failure, so that a full disk does not leave half a line.
     file.write_all(lines).inspect_err(|_| drop(file.set_len(length)))
 }

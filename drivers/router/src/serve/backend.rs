@@ -26,30 +26,30 @@ pub(super) struct Backend {
     pub address: SocketAddr,
     place: NodeAddress,
     namespace: String,
-    /// None: it is on this node.
+    /// `None` if the backend is on this node.
     peer: Option<Arc<Peer>>,
     active: AtomicUsize,
     pub condition: Mutex<Condition>,
     pub idle: IdleConnections,
-    /// It has left its pool.
+    /// Cancelled when the backend leaves its pool.
     pub removed: CancellationToken,
 }
 
 #[derive(Default)]
 pub(super) struct Condition {
     pub health: Health,
-    /// To a client, since the last check.
+    /// The backend has responded to a client since the last check.
     pub has_responded: bool,
     /// When the first HTTP request was forwarded since the backend's last response.
     pub awaited_since: Option<Instant>,
     pub is_being_checked: bool,
     /// The last check connected and got no response in time.
     pub was_slow: bool,
-    /// Checks of a monitor in a row whose result contradicts `health`.
+    /// Number of consecutive monitor checks whose result contradicts `health`.
     pub contradictions: u8,
 }
 
-/// Counts as one active request or connection.
+/// A guard that counts as one active request or connection of a backend.
 pub(super) struct Lease(Arc<Backend>);
 
 impl Deref for Lease {
@@ -82,7 +82,8 @@ impl Backend {
         })
     }
 
-    /// A draining backend gets no new connection, so its address does not matter; that of an evicted instance is not known.
+    /// Whether this backend matches `spec`. A draining backend's address is ignored, because it gets no new
+    /// connection and that of an evicted instance is unknown.
     pub fn is(&self, spec: &routing::Backend) -> bool {
         let routing::Backend { id, place, namespace, address, is_draining } = spec;
         (id, place, namespace) == (&self.id, &self.place, &self.namespace)
@@ -129,12 +130,12 @@ impl Backend {
         }
     }
 
-    /// A failure makes the backend unhealthy.
+    /// Connects to the backend. A failure marks it unhealthy.
     pub async fn connect(&self, sockets: &Sockets, patience: Duration) -> io::Result<Box<dyn Stream>> {
         self.open(sockets, patience).await.inspect_err(|error| self.fail(error))
     }
 
-    /// The same without an effect on its health.
+    /// Connects to the backend without affecting its health.
     pub async fn open(&self, sockets: &Sockets, patience: Duration) -> io::Result<Box<dyn Stream>> {
         let connect = async {
             if let Some(peer) = &self.peer {
@@ -150,7 +151,7 @@ impl Backend {
 
     pub fn fail(&self, error: &io::Error) {
         let mut condition = lock(&self.condition);
-        // Failed checks that were counted so far must not count towards the recovery.
+        // Reset the counter, so that earlier failed checks do not count towards the recovery.
         condition.contradictions = 0;
         let before = std::mem::replace(&mut condition.health, Health::Unhealthy);
         drop(condition);

@@ -13,7 +13,7 @@ use scp_model::network::IpRange;
 use crate::Limits;
 
 const FILES_WANTED: u64 = 262_144;
-/// For listeners, health checks, tunnels and logs.
+/// File descriptors reserved for listeners, health checks, tunnels and logs.
 const FILES_RESERVED: u64 = 512;
 
 pub(super) struct Clients {
@@ -77,7 +77,8 @@ impl Clients {
 }
 
 impl Permit {
-    /// For a further request on an HTTP/2 connection, which needs a further connection to a backend.
+    /// A permit for an additional request on an HTTP/2 connection, which needs another connection to a
+    /// backend.
     pub fn another(&self) -> Option<Self> {
         self.clients.permit(self.client, self.client_max)
     }
@@ -93,7 +94,8 @@ impl Drop for Permit {
     }
 }
 
-/// Returns the new limit. Raising the hard limit needs a capability that a container may lack.
+/// Raises the limit on open files, and returns the new one. Raising the hard limit needs a capability that a
+/// container may lack.
 fn raise_file_limit() -> u64 {
     let hard = getrlimit(Resource::Nofile).maximum.unwrap_or(FILES_WANTED);
     let set = |files| setrlimit(Resource::Nofile, Rlimit { current: Some(files), maximum: Some(files) });

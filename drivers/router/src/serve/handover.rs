@@ -47,12 +47,12 @@ pub(super) struct Predecessor(UnixStream);
 
 impl Predecessor {
     pub async fn retire(mut self) {
-        // It may have ended, which is as good.
+        // The predecessor may have exited, which is just as good.
         let _ = self.0.write_u8(0).await;
     }
 }
 
-/// Starts to serve what the running process serves, if there is one.
+/// Takes over the listeners and configuration of the running router process, if there is one.
 pub(super) async fn inherit(server: &Arc<Server>) -> Option<Predecessor> {
     let mut stream = control::request(&server.settings.run, "takeover").await.ok()?;
     let receive = async {
@@ -69,7 +69,7 @@ pub(super) async fn inherit(server: &Arc<Server>) -> Option<Predecessor> {
     Some(Predecessor(stream))
 }
 
-/// The old process's side. It continues as before if the new one ends before it is ready.
+/// Hands over to a new process. The old process continues as before if the new one exits before it is ready.
 pub(super) async fn hand_over(server: &Arc<Server>, mut stream: UnixStream) -> io::Result<()> {
     let bound = server.listeners.lock().await.bound();
     let offer = |(endpoint, bound): &(Endpoint, Bound)| Offered {
@@ -100,7 +100,7 @@ pub(super) async fn drain(server: &Arc<Server>) {
         }
     };
     let drained = async {
-        // Connections may still be queued at the replaced unix socket.
+        // Wait a moment, because connections may still be queued at the replaced Unix socket.
         sleep(RECONNECT_DELAY).await;
         server.connections.wait().await;
     };

@@ -19,7 +19,7 @@ const TICK: Duration = Duration::from_millis(500);
 const INTERVAL: Duration = Duration::from_secs(2);
 /// A pool is in use for this long after a request.
 const IN_USE: Duration = Duration::from_secs(60);
-/// Pools that are not in use are checked rarely, and only a few in each tick.
+/// Check interval of pools that are not in use. Only a few are checked in each tick.
 const UNUSED_INTERVAL: Duration = Duration::from_secs(30);
 const UNUSED_PER_TICK: usize = 4;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,7 +57,8 @@ fn check_pool(server: &Arc<Server>, pool: &Arc<Pool>, now: Instant) {
     lock(&pool.usage).checked_at = Some(now);
     for member in pool.members.iter().filter(|member| !member.is_draining) {
         let mut condition = lock(&member.backend.condition);
-        // A response to a client proves as much as these two kinds of check.
+        // For these two kinds of check, a recent response to a client is proof enough, so the check is
+        // skipped.
         let is_proven = std::mem::take(&mut condition.has_responded)
             && condition.health == Health::Healthy
             && matches!(pool.check, Check::Connect | Check::Responds { .. });
@@ -77,7 +78,8 @@ async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backen
     let was_slow = std::mem::replace(&mut condition.was_slow, matches!(result, Ok(Outcome::Slow)));
     let error = match result {
         Ok(Outcome::Passed) => return condition.health = Health::Healthy,
-        // One slow page is no reason to move everybody's sessions.
+        // Tolerate one slow response, because marking the backend unhealthy would move all of its users'
+        // sessions.
         Ok(Outcome::Slow) if !was_slow => return,
         Ok(Outcome::Slow) => io::Error::other("two health checks got no response in time"),
         Err(error) => error,
@@ -86,7 +88,8 @@ async fn check_backend(server: Arc<Server>, pool: Arc<Pool>, backend: Arc<Backen
     backend.fail(&error);
 }
 
-/// A backend's health changes after the number of checks that its monitor requires, or with its first check.
+/// Records a check's result. A backend's health changes with its first check, and later only after as many
+/// checks as its monitor requires.
 fn count(backend: &Backend, monitor: &Monitor, result: io::Result<Outcome>) {
     let error = match result {
         Ok(Outcome::Passed) => None,

@@ -52,7 +52,7 @@ struct Listener {
 #[derive(Default)]
 pub(super) struct Listeners {
     open: BTreeMap<Endpoint, Listener>,
-    /// From the previous process, until the first configuration.
+    /// Listeners inherited from the previous process, kept until the first configuration.
     pub inherited: BTreeMap<Endpoint, Bound>,
     problems: Vec<String>,
 }
@@ -83,7 +83,7 @@ impl Listeners {
         for endpoint in self.open.iter().filter(is_stale).map(|it| it.0.clone()).collect::<Vec<_>>() {
             if let Some(Listener { task, .. }) = self.open.remove(&endpoint) {
                 task.abort();
-                // Its port may be needed right away.
+                // Wait for the listener to close: its port may be needed right away.
                 let _ = task.await;
             }
         }
@@ -127,15 +127,15 @@ fn describe(endpoint: &Endpoint, error: &io::Error) -> String {
 async fn bind(server: &Server, endpoint: &Endpoint) -> io::Result<TcpListener> {
     let socket = server.sockets.create(endpoint.namespace.as_deref(), endpoint.address).await?;
     socket.set_reuseaddr(true)?;
-    // A floating IP is bound before it arrives.
+    // Allow binding an address that is not local yet, because a floating IP is bound before it moves here.
     if endpoint.address.is_ipv4() {
         sockopt::set_ip_freebind(&socket, true)?;
     } else {
         sockopt::set_ipv6_freebind(&socket, true)?;
-        // IPv4 has its own socket, which a process of release 0.3 hands over.
+        // Listen on IPv6 only, because IPv4 has its own socket, which a router of release 0.3 hands over.
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
-    // Accepted sockets inherit these. The probes find a client that has vanished.
+    // Accepted sockets inherit these options. Keepalive probes detect a client that has vanished.
     socket.set_nodelay(true)?;
     socket.set_keepalive(true)?;
     sockopt::set_tcp_keepidle(&socket, Duration::from_secs(60))?;

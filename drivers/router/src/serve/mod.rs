@@ -38,12 +38,12 @@ use self::{
 };
 use crate::{Limits, Stats, control::Status};
 
-/// Namespaces come and go, and ports become free.
+/// Interval for retrying binds, because namespaces come and go and ports become free.
 const REBIND_INTERVAL: Duration = Duration::from_millis(250);
-/// After `accept` has failed, as a rule for lack of file descriptors.
+/// Delay after `accept` has failed, usually for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The process's argument.
+/// The settings passed as the process's argument.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Settings {
     pub run: PathBuf,
@@ -69,7 +69,7 @@ struct Server {
     connector: TlsConnector,
     /// A newer process has taken over.
     retired: CancellationToken,
-    /// What a retired process waits for.
+    /// The connections that a retired process waits for.
     connections: TaskTracker,
 }
 
@@ -96,7 +96,8 @@ pub(crate) async fn run(settings: Settings) -> io::Result<()> {
     if let Some(predecessor) = predecessor {
         predecessor.retire().await;
     }
-    // In one task with the exit, so that a panic in any of them ends the process and a new one is started.
+    // Run these in one task with the exit, so that a panic in any of them ends the process and a new one is
+    // started.
     tokio::select! {
         () = local::accept(&server, socket) => {}
         () = server.rebind() => {}
@@ -116,7 +117,7 @@ impl Server {
     async fn configure(self: &Arc<Self>, json: Vec<u8>) -> io::Result<()> {
         let mut listeners = self.listeners.lock().await;
         let (server, old) = (self.clone(), self.table());
-        // Parsing many keys takes a while.
+        // Use a blocking thread, because parsing many keys takes a while.
         let build = tokio::task::spawn_blocking(move || Table::build(json, &old, &server.settings));
         let table = Arc::new(build.await??);
         self.table.send_replace(table.clone()).close_backends_missing_from(&table);
@@ -131,7 +132,7 @@ impl Server {
         }
     }
 
-    /// Needs all threads that a client's request needs.
+    /// Returns the status. Responding involves all threads that a client's request needs.
     async fn status(&self) -> io::Result<Status> {
         self.sockets.probe().await?;
         self.workers.probe().await?;

@@ -13,9 +13,9 @@ use super::backend::{Backend, Lease};
 use crate::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, digest};
 
 pub(super) const STICKY_COOKIE_PREFIX: &str = "scp_route_";
-/// A dead server sends no reset, so only time tells.
+/// Timeout for connecting to a backend. A dead server sends no reset, so only a timeout detects it.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// When no other healthy backend is left, a slow one is better than an error.
+/// Longer connection timeout for the last healthy backend, because a slow response is better than an error.
 pub(super) const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Member {
@@ -35,11 +35,11 @@ pub(super) struct Pool {
     pub usage: Arc<Mutex<Usage>>,
 }
 
-/// Outlives a change of the pool.
+/// Usage state that outlives a change of the pool.
 #[derive(Default)]
 pub(super) struct Usage {
     pub stats: PoolStats,
-    /// Takes turns among equally loaded backends.
+    /// Round-robin counter for equally loaded backends.
     turn: usize,
     /// Set by requests, and turned into `used_at` by the health checks.
     pub is_used: bool,
@@ -80,7 +80,8 @@ impl Pool {
         self.members.iter().map(|member| &member.backend)
     }
 
-    /// Among the backends that have not been tried: a healthy one, then the cookie's, then the least busy one.
+    /// Chooses among the backends that have not been tried. Prefers a healthy one, then the sticky cookie's,
+    /// then the least busy.
     pub fn choose(&self, tried: &[Arc<Backend>], sticky: Option<&str>) -> Option<Choice> {
         let turn = {
             let mut usage = lock(&self.usage);

@@ -13,7 +13,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use scp_host::namespace::NAMES;
 use tokio::{net::TcpSocket, sync::oneshot};
 
-/// Gets the process's own namespace.
+/// A job that receives the process's own namespace.
 type Job = Box<dyn FnOnce(&File) + Send>;
 
 pub(super) struct Sockets(mpsc::Sender<Job>);
@@ -34,12 +34,13 @@ impl Sockets {
         let path = path(name)?;
         self.run(move |home| {
             match enter(&File::open(path)?) {
-                // The name exists before the namespace is mounted on it, and after.
+                // The namespace's file exists briefly before the namespace is mounted on it, and after it is
+                // unmounted.
                 Err(rustix::io::Errno::INVAL) => return Err(io::ErrorKind::NotFound.into()),
                 entered => entered?,
             }
             let socket = create();
-            // Staying would keep a deleted namespace and its devices alive.
+            // Staying in the namespace would keep it and its devices alive after its deletion.
             enter(home)?;
             socket
         })
@@ -57,7 +58,8 @@ impl Sockets {
     }
 }
 
-/// Tells a namespace from an earlier one of the same name, as long as a socket keeps the earlier one alive.
+/// Returns an ID that distinguishes a namespace from an earlier one of the same name, as long as a socket
+/// keeps the earlier one alive.
 pub(super) fn namespace_id(name: &str) -> Option<u64> {
     Some(fs::metadata(path(name).ok()?).ok()?.ino())
 }

@@ -28,16 +28,16 @@ use crate::digest;
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// As it was received, for a successor.
+    /// The configuration as it was received, for a successor.
     pub json: Vec<u8>,
     pub digest: String,
     pub problems: Vec<String>,
     pub services: BTreeMap<Endpoint, Service>,
     pub https_port: Option<u16>,
-    /// By host, the longest path first.
+    /// Routes by host, longest path first.
     routes: HashMap<String, Vec<Arc<Route>>>,
     pub pools: HashMap<String, Arc<Pool>>,
-    /// What other nodes may open, by id.
+    /// The local backends that other nodes may open, by id.
     pub local: HashMap<String, Arc<Backend>>,
     peers: Vec<Arc<Peer>>,
     pub certificates: Certificates,
@@ -54,7 +54,7 @@ pub(super) struct Route {
     pub pool: Option<Arc<Pool>>,
     pub allows_http: bool,
     pub owner: ResourceId,
-    /// None: it is public.
+    /// `None` if the route is public.
     pub access: Option<Arc<Access>>,
 }
 
@@ -80,7 +80,7 @@ impl Table {
             let routing::HttpRoute { host, path, pool, allows_http, owner } = route;
             let (access, pool) =
                 (table.restricted.get(&owner).cloned(), restricted_pools.get(&owner).unwrap_or(&pool));
-            // A session needs HTTPS.
+            // Forbid plain HTTP for a site that requires a login, because its session cookie needs HTTPS.
             let allows_http = allows_http && access.as_ref().is_none_or(|it| it.groups.is_empty());
             let (path, pool) = (path.trim_end_matches('/').to_owned(), table.pools.get(pool).cloned());
             let routes = table.routes.entry(host.clone()).or_default();
@@ -90,7 +90,7 @@ impl Table {
         Ok(table)
     }
 
-    /// `host` is in lower case and has no port.
+    /// Finds the route for a request. `host` is in lower case and has no port.
     pub fn route(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
         self.routes.get(host)?.iter().find(|route| {
             let rest = path.strip_prefix(&route.path);

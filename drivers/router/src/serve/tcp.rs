@@ -23,10 +23,10 @@ use super::{
     pool::{Choice, LAST_CONNECT_TIMEOUT},
 };
 
-/// Less than the 5 s for which `gateway::answer` waits.
+/// How long to wait for a backend. It is less than the 5 s for which `gateway::answer` waits.
 const BACKEND_WAIT: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Another node may learn of a new backend a moment before this one.
+/// How long to wait for an unknown backend, which another node may learn of a moment before this one.
 const CONFIGURATION_WAIT: Duration = Duration::from_millis(500);
 const BUFFER_BYTES: usize = 32 << 10;
 
@@ -92,7 +92,8 @@ impl Opened {
         let upload = async {
             match copy(from_client, to_backend, &has_moved).await {
                 Err(Failed::Read(error)) => Err(error),
-                // A backend that refuses the rest may have sent its reason.
+                // Keep reading after a write error, because a backend that refuses the rest may have sent its
+                // reason.
                 Ok(()) | Err(Failed::Write(_)) => Ok(()),
             }
         };
@@ -128,7 +129,7 @@ async fn copy(
     mut to: impl AsyncWrite + Unpin,
     has_moved: &AtomicBool,
 ) -> Result<(), Failed> {
-    // Most WebSockets never need more.
+    // Start with a small buffer, because most WebSockets never need more.
     let mut buffer = Vec::with_capacity(2 << 10);
     while from.read_buf(&mut buffer).await.map_err(Failed::Read)? > 0 {
         has_moved.store(true, Relaxed);

@@ -19,11 +19,11 @@ use crate::{certificate, digest};
 
 #[derive(Default)]
 pub(super) struct Certificates {
-    /// By host name or wildcard.
+    /// Certificates, keyed by host name or wildcard.
     by_host: HashMap<String, Arc<CertifiedKey>>,
-    /// Clients send no SNI for an IP address.
+    /// Certificate for clients that connect by IP address, and therefore send no SNI.
     for_addresses: Option<Arc<CertifiedKey>>,
-    /// By the digest of the PEM, so that each is parsed once.
+    /// Certificates, keyed by the digest of their PEM, so that each is parsed once.
     parsed: HashMap<String, Arc<CertifiedKey>>,
 }
 
@@ -59,7 +59,8 @@ impl Certificates {
 
 struct Resolver {
     table: watch::Receiver<Arc<Table>>,
-    /// Self-signed, for all other names: it reveals no tenant, and lets a client read the error page.
+    /// Self-signed certificate for all other names. It reveals no tenant, and lets a client read the error
+    /// page.
     fallback: Arc<CertifiedKey>,
 }
 
@@ -99,7 +100,8 @@ pub(crate) fn connector() -> io::Result<TlsConnector> {
     Ok(Arc::new(config).into())
 }
 
-/// A backend is identified by its namespace and address. It speaks TLS only so that the application sees HTTPS.
+/// Verifier that accepts any backend certificate. A backend is identified by its namespace and address, and
+/// uses TLS only so that the application sees HTTPS.
 #[derive(Debug)]
 struct Unverified;
 

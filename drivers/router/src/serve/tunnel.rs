@@ -33,12 +33,13 @@ use super::{Server, Settings, pool::CONNECT_TIMEOUT, tcp};
 use crate::control::TUNNEL;
 
 const STREAM_WINDOW: u32 = 256 << 10;
-/// So large that clients which do not read cannot stall the others.
+/// HTTP/2 flow-control window of a tunnel. It is so large that clients which do not read cannot stall the
+/// others.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// Then the tunnel and its streams are closed. That must precede the expiry of a share's locks, after ten seconds, so that no
-/// queued write arrives later.
+/// After this timeout, the tunnel and its streams are closed. That must precede the expiry of a share's
+/// locks, after ten seconds, so that no queued write arrives later.
 const PING_TIMEOUT: Duration = Duration::from_secs(7);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
@@ -55,7 +56,7 @@ pub(super) struct Peer {
 #[derive(Clone)]
 struct Link {
     sender: SendRequest<Bytes>,
-    /// It takes no new streams.
+    /// Cancelled when the link accepts no new streams.
     ended: CancellationToken,
 }
 
@@ -79,7 +80,7 @@ impl Peer {
         self.is_unreachable.load(Relaxed)
     }
 
-    /// Waits for a tunnel as long as the caller does.
+    /// Opens a stream to a backend on this peer. Waits for the tunnel without a timeout of its own.
     pub async fn open(&self, backend: &str) -> io::Result<Channel> {
         let mut links = self.link.clone();
         loop {
@@ -167,7 +168,7 @@ async fn ping(mut pings: PingPong, is_unreachable: &AtomicBool) {
             answer = timeout(PING_TIMEOUT, pong).await;
         }
         let Ok(Ok(_)) = answer else { return };
-        // After each pong: an earlier tunnel that is still draining may have set it.
+        // Clear the flag after each pong: an earlier tunnel that is still draining may have set it.
         is_unreachable.store(false, Relaxed);
     }
 }

@@ -15,7 +15,8 @@ use scp_host::lock;
 use tokio::time::Instant;
 
 const CACHE_TIME: Duration = Duration::from_secs(1);
-/// A file that has changed within this time is likely to change again, and its change time is too coarse to tell.
+/// Minimum time since a file's last change before it is cached. A recently changed file is likely to change
+/// again, and its change time is too coarse to show that.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 /// How long nothing is cached after two users have alternated.
 const SEVERAL_USERS_TIME: Duration = Duration::from_secs(60);
@@ -26,14 +27,15 @@ pub struct Cache {
     users: Mutex<Users>,
 }
 
-/// Each caller sees itself as the owner, so the attributes that one user was given are wrong for another.
+/// Tracks whether several users access the mount. Each caller sees itself as the owner, so attributes cached
+/// for one user are wrong for another.
 #[derive(Default)]
 struct Users {
     last: Option<u32>,
     changed: Option<Instant>,
 }
 
-/// What identifies the content of a file. None: it has changed lately.
+/// Identifies the content of a file; `None` if it has changed recently.
 pub fn version(attributes: &fattr3) -> Option<(SystemTime, u64)> {
     let changed = SystemTime::from(&attributes.ctime);
     changed.elapsed().is_ok_and(|age| age >= QUIET_TIME).then_some((changed, attributes.size))
@@ -42,7 +44,7 @@ pub fn version(attributes: &fattr3) -> Option<(SystemTime, u64)> {
 impl Cache {
     /// How long the kernel may use a name and attributes that this user has requested.
     pub fn time(&self, uid: u32, attributes: &fattr3) -> Duration {
-        // Root only sets sandboxes up.
+        // Cache nothing for root, which only sets up sandboxes and must not count as a second user.
         if uid == 0 {
             return Duration::ZERO;
         }
@@ -55,11 +57,12 @@ impl Cache {
     }
 
     pub fn drop_attributes(&self, inode: u64) {
-        // It fails if the kernel has forgotten the file.
+        // The invalidation fails if the kernel has forgotten the file.
         let _ = self.kernel.get().map(|kernel| kernel.inval_inode(inode, -1, 0));
     }
 
-    /// The kernel waits for requests on the files' pages, so the caller must hold nothing that those need.
+    /// Drops the kernel's cached content of these files. The kernel waits for requests on their pages, so the
+    /// caller must hold no lock that those requests need.
     pub async fn drop_content(&self, inodes: Vec<u64>) {
         let Some(kernel) = self.kernel.get().filter(|_| !inodes.is_empty()).cloned() else { return };
         let drop_all = move || inodes.into_iter().for_each(|inode| drop(kernel.inval_inode(inode, 0, 0)));

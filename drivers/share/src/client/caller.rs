@@ -6,9 +6,10 @@ use fuser::Request;
 use tokio::time::{Instant, sleep};
 
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A process that exits takes no more signals, so it waits only this long for its last writes. They are still sent.
+/// Maximum time that an exiting process waits for its last writes, because it can no longer be interrupted by
+/// signals. The writes are still sent.
 const EXIT_WAIT: Duration = Duration::from_secs(30);
-/// The kernel's flags of a task that closes its files because it exits, and because a signal has ended it.
+/// The kernel's task flags for a process that is exiting, and for one that was killed by a signal.
 const PF_EXITING: u64 = 0x4;
 const PF_SIGNALED: u64 = 0x400;
 
@@ -24,7 +25,7 @@ impl Caller {
         Self { uid: request.uid(), gid: request.gid(), thread: request.pid() }
     }
 
-    /// The kernel lets a killed caller end only when its request is answered.
+    /// Returns when the caller has been killed. The kernel lets it exit only once its request is answered.
     pub async fn killed(self) {
         let began = Instant::now();
         loop {
@@ -39,7 +40,8 @@ impl Caller {
         }
     }
 
-    /// Returns when any signal waits for the caller. One that another thread handles is gone at the second check.
+    /// Waits until any signal is pending for the caller. It checks twice, because a signal that another
+    /// thread handles is gone by the second check.
     pub async fn interrupted(self) {
         let mut earlier = 0;
         loop {
@@ -54,7 +56,7 @@ impl Caller {
         }
     }
 
-    /// fuser does not tell `flock` from `fcntl`.
+    /// Whether the caller is in `flock`. The fuser crate does not distinguish `flock` from `fcntl` locks.
     pub fn is_in_flock(self) -> bool {
         self.read("syscall").split(' ').next().and_then(|it| it.parse().ok()) == Some(libc::SYS_flock)
     }

@@ -23,7 +23,7 @@ use super::{
 use crate::fuse::TRANSFER_BYTES_MAX;
 
 const BLOCK_BYTES: u32 = 4096;
-/// Programs choose the size of their writes by it.
+/// Preferred I/O size, by which programs choose the size of their writes.
 const PREFERRED_WRITE_BYTES: u32 = 128 << 10;
 
 pub struct Mount {
@@ -85,7 +85,7 @@ fn optional<T: nfs3_types::xdr_codec::Pack + nfs3_types::xdr_codec::Unpack>(
     value.map_or(Nfs3Option::None, Nfs3Option::Some)
 }
 
-/// NFS 3 has no times before 1970.
+/// Converts a time for NFS 3, which has no times before 1970.
 fn nfs_time(time: SystemTime) -> nfstime3 {
     time.try_into().unwrap_or(nfstime3 { seconds: 0, nseconds: 0 })
 }
@@ -130,7 +130,8 @@ async fn admit(share: &Share, caller: Caller, inode: u64, flags: i32) -> Result<
     let version = cache::version(&attributes);
     let is_unchanged = version.is_some() && share.inodes().version(inode) == version;
     if !is_unchanged {
-        // This `open` may fail, or another may overtake it, so the kernel's own invalidation would come too late.
+        // Drop the cache now: this `open` may fail or be overtaken by another, so the kernel's own
+        // invalidation would come too late.
         share.cache.drop_content(version.map(|_| inode).into_iter().collect()).await;
         share.inodes().set_version(inode, version);
     }
@@ -144,7 +145,7 @@ fn may_write(flags: i32) -> bool {
     flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
-/// None: an unlock.
+/// Returns `None` for an unlock.
 fn lock_kind(kind: i32) -> Option<Kind> {
     match kind {
         libc::F_RDLCK => Some(Kind::Shared),
@@ -161,7 +162,7 @@ impl Mount {
 
 impl Filesystem for Mount {
     fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> std::result::Result<(), i32> {
-        // Without it a kernel is only slower.
+        // A kernel without this capability is only slower.
         let _ = config.add_capabilities(consts::FUSE_PARALLEL_DIROPS);
         let _ = config.set_max_background(64);
         config
@@ -344,7 +345,7 @@ impl Filesystem for Mount {
         });
     }
 
-    /// At each `close`. It ends the `fcntl` locks of the process.
+    /// Called at each `close`. Releases the process's `fcntl` locks.
     fn flush(&mut self, request: &Request<'_>, inode: u64, descriptor: u64, closer: u64, reply: ReplyEmpty) {
         if !self.share.inodes().is_locked_or_written(inode) {
             return reply.ok();
@@ -357,7 +358,7 @@ impl Filesystem for Mount {
         spawn!(self, request, reply, |share, caller| detached(close(share)).await, |()| reply.ok());
     }
 
-    /// After the last `close` of a descriptor. It ends the locks that belong to the descriptor.
+    /// Called after the last `close` of a descriptor. Releases the locks that belong to the descriptor.
     fn release(
         &mut self,
         _: &Request<'_>,
@@ -371,7 +372,7 @@ impl Filesystem for Mount {
         let share = self.share.clone();
         self.runtime.spawn(async move {
             share.release_locks(inode, |_, descriptor| descriptor == closed).await;
-            // Nobody is left to be told of an error.
+            // No caller is left to receive an error.
             let _ = share.commit(inode, closed).await;
             let hidden = share.inodes().release(inode);
             if let Some(hidden) = hidden {
@@ -402,7 +403,7 @@ impl Filesystem for Mount {
         });
     }
 
-    /// Also for `flock`, as a lock of the whole file.
+    /// Also handles `flock`, as a lock on the entire file.
     fn setlk(
         &mut self,
         request: &Request<'_>,

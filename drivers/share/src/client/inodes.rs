@@ -32,20 +32,22 @@ struct Inode {
 #[derive(Default)]
 pub struct Open {
     count: u64,
-    /// A buffer may outlive the kernel's inode.
+    /// The file's handle, kept here because a buffer may outlive the kernel's inode.
     handle: Option<nfs_fh3>,
-    /// The name under which it is kept after its removal, because NFS has no open files.
+    /// The temporary name under which a deleted file is kept while it is open, because NFS has no notion of
+    /// open files.
     hidden: Option<diropargs3<'static>>,
     pub buffer: Arc<Mutex<Buffer>>,
-    /// It has been opened for writing.
+    /// The file has been opened for writing.
     pub is_written: bool,
     /// A lock has been requested.
     pub is_locked: bool,
-    /// Its name is that of the index of an SQLite write-ahead log.
+    /// The file is named like the index of an SQLite write-ahead log.
     pub is_wal_index: bool,
 }
 
-/// The same on every node. ext4 reuses its 32-bit inode numbers at once, but with another handle.
+/// Computes an inode number that is the same on every node. It includes the file handle, because ext4 reuses
+/// its 32-bit inode numbers immediately, and only the handle then differs.
 pub fn number(fileid: u64, handle: &nfs_fh3) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(&handle.data);
@@ -81,7 +83,7 @@ impl Inodes {
         self.known.entry(inode).and_modify(|known| known.cached_name = None);
     }
 
-    /// The version that the previous `open` found.
+    /// The file's content version as of the previous `open`.
     pub fn version(&self, inode: u64) -> Option<(SystemTime, u64)> {
         self.known.get(&inode)?.version
     }
@@ -90,7 +92,7 @@ impl Inodes {
         self.known.entry(inode).and_modify(|known| known.version = version);
     }
 
-    /// Returns a number for the descriptor.
+    /// Registers an open file, and returns its descriptor number.
     pub fn open(&mut self, inode: u64, may_write: bool) -> u64 {
         let (open, known) = (self.open.entry(inode).or_default(), self.known.get(&inode));
         open.count += 1;
@@ -105,7 +107,7 @@ impl Inodes {
         self.open.get(&inode)
     }
 
-    /// Whether closing a descriptor of the file needs the server.
+    /// Whether the file was locked or written, so that closing it needs a call to the server.
     pub fn is_locked_or_written(&self, inode: u64) -> bool {
         self.open_file(inode).is_some_and(|open| open.is_locked || open.is_written)
     }
@@ -122,7 +124,7 @@ impl Inodes {
         })
     }
 
-    /// Returns the hidden name that is to be removed now.
+    /// Records a close. Returns the hidden name of a deleted file if that name must now be removed.
     pub fn release(&mut self, inode: u64) -> Option<diropargs3<'static>> {
         let open = self.open.get_mut(&inode)?;
         open.count -= 1;
@@ -137,7 +139,7 @@ impl Inodes {
         self.open.get(&inode).is_some_and(|open| open.hidden.is_none())
     }
 
-    /// Gives the name back if it is not needed any more.
+    /// Records an open file's hidden name. Returns the name if it is no longer needed.
     pub fn hide(&mut self, inode: u64, name: diropargs3<'static>) -> Option<diropargs3<'static>> {
         match self.open.get_mut(&inode) {
             Some(open) => open.hidden.replace(name),

@@ -36,7 +36,7 @@ pub fn run(config: Config) -> io::Result<()> {
     let share = operations::Share::new(nfs::Nfs::new(config.volume, config.router_socket));
     let (kernel, keeper) = (share.cache.kernel.clone(), share.clone());
     runtime.spawn(async move { keeper.locks.keep().await });
-    // Without `default_permissions`: every caller counts as the owner.
+    // Mount without `default_permissions`: every caller counts as the owner.
     config.daemon.serve(
         crate::fuse::open_device()?,
         filesystem::Mount::new(share, runtime.handle().clone()),
@@ -60,9 +60,9 @@ impl Shares {
         Daemon { files: self.client_dir(volume).join("client"), mount_point }
     }
 
-    /// Has the share mounted, and returns where; only root can reach that.
+    /// Ensures that the share is mounted, and returns the path, which only root can reach.
     ///
-    /// It does not wait for the share's server, but every access to that path does.
+    /// This does not wait for the share's server, but every access to that path does.
     pub async fn mount(&self, volume: ResourceId) -> io::Result<PathBuf> {
         let mut watchdog = self.clients.lock(volume).await;
         let daemon = self.client(volume);
@@ -80,7 +80,8 @@ impl Shares {
         self.end_client(volume).await?;
         scp_host::file::make_dir(&self.client_dir(volume))?;
         fs::create_dir_all(&daemon.mount_point)?;
-        // Whoever reaches a mount owns its files. Sandboxes get bind mounts.
+        // Only root may enter, because anyone who can reach a mount owns its files. Sandboxes get bind mounts
+        // instead.
         fs::set_permissions(self.config.run.join(MOUNTS), fs::Permissions::from_mode(0o700))?;
         let config =
             Config { volume, router_socket: self.config.router_socket.clone(), daemon: daemon.clone() };
@@ -91,7 +92,7 @@ impl Shares {
         Ok(daemon.mount_point)
     }
 
-    /// Removes the mount. Whoever still uses it, or waits for it, gets an error at once.
+    /// Removes the mount. Processes that still use it, or wait for it, get an error immediately.
     pub async fn unmount(&self, volume: ResourceId) -> io::Result<()> {
         let _state = self.clients.lock(volume).await;
         self.end_client(volume).await?;
@@ -104,7 +105,8 @@ impl Shares {
         crate::volumes_in(&self.config.run, PREFIX)
     }
 
-    /// Differs for each new mount; bind mounts of an earlier one are dead. None: there is no working mount.
+    /// Returns a number that differs for each new mount, or `None` if there is no working mount. Bind mounts
+    /// of an earlier mount no longer work.
     pub fn generation(&self, volume: ResourceId) -> Option<u64> {
         self.client(volume).process().pid()?;
         fs::read_to_string(self.client_dir(volume).join("generation")).ok()?.parse().ok()

@@ -26,22 +26,25 @@ use tokio::{
 
 use crate::{append_lock::AppendLock, rpc::Connection};
 
-/// A call without an answer for so long ends its connection: the server may be fenced. It doubles for each repetition, so that a
-/// slow server can finish, and is extended while other writes succeed, which they cannot on a fenced server.
+/// A call without a reply for this long closes its connection, because the server may be fenced. The timeout
+/// doubles with each retry, so that a slow server can finish. It is extended while other writes succeed,
+/// which they cannot on a fenced server.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUTS: Backoff = Backoff { first: CALL_TIMEOUT, longest: CALL_TIMEOUT.saturating_mul(8) };
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// A server that has lost its disk answers with errors until it is replaced. After so many, an error is believed.
+/// Number of server errors after which the error is passed on. A server that has lost its disk returns errors
+/// until it is replaced.
 const SERVER_ERRORS_MAX: u32 = 300;
-/// A failed read usually means a damaged block: the export's guard ends a server before its disk is lost.
+/// Number of read errors after which the error is passed on. It is low because a failed read usually means a
+/// damaged block: the export's guard ends a server before its disk is lost.
 const READ_ERRORS_MAX: u32 = 10;
 
 pub struct Nfs {
     volume: ResourceId,
     router_socket: PathBuf,
     connection: Mutex<Option<Arc<Connection>>>,
-    /// Closed connections, through which a change may still arrive.
+    /// Closed connections whose pending changes the server may still execute.
     unsettled: std::sync::Mutex<Vec<Arc<Connection>>>,
     connections_made: AtomicU64,
     written_at: std::sync::Mutex<Option<Instant>>,
@@ -58,12 +61,13 @@ pub struct Attempts {
 
 pub struct Answer<T> {
     pub result: Result<T, Errno>,
-    /// An earlier attempt may have been carried out.
+    /// An earlier attempt may have been executed.
     pub was_repeated: bool,
 }
 
 impl<T> Answer<T> {
-    /// The result, in which `error` counts as success if an earlier attempt can have caused it.
+    /// Returns the result, treating `error` as success if an earlier attempt of the same call may have caused
+    /// it.
     pub fn unless_repeated(self, error: Errno) -> Result<Option<T>, Errno> {
         match self.result {
             Err(found) if found == error && self.was_repeated => Ok(None),
@@ -85,7 +89,8 @@ impl Nfs {
         }
     }
 
-    /// If it is the same before and after some calls, one server has answered them all.
+    /// Returns the number of connections made. If it is the same before and after some calls, one server has
+    /// handled them all.
     pub fn connections_made(&self) -> u64 {
         self.connections_made.load(Ordering::Relaxed)
     }
@@ -95,7 +100,7 @@ impl Nfs {
         self.root.get_or_init(|| until_success(ask)).await.clone()
     }
 
-    /// Waits for a connection, and until no change on an earlier one can overtake the next call.
+    /// Waits for a connection, and until no change sent on an earlier connection can overtake the next call.
     pub async fn settle(&self) {
         loop {
             self.connection().await;
@@ -109,7 +114,7 @@ impl Nfs {
         }
     }
 
-    /// Sends a call once. None: it is not known whether the server has carried it out.
+    /// Sends a call once. Returns `None` if it is unknown whether the server has executed it.
     pub async fn attempt<T: Unpack, E: Unpack>(
         &self,
         procedure: NFS_PROGRAM,

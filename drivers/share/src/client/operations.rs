@@ -24,7 +24,7 @@ use super::{
 use crate::rpc::is_change;
 
 const NAME_BYTES_MAX: usize = 255;
-/// About what the kernel takes at once.
+/// Size of a directory listing request, which is about what the kernel takes at once.
 const LISTING_BYTES: u32 = 24 << 10;
 /// The nanoseconds of a [`marked`] access time end with these digits.
 const MARK: u32 = 7_777;
@@ -54,7 +54,7 @@ pub struct Listed {
     pub inode: u64,
     pub kind: ftype3,
     pub name: Vec<u8>,
-    /// Where the listing continues after it, also at another server.
+    /// Where the listing continues after this entry, even at another server.
     pub cookie: u64,
 }
 
@@ -71,8 +71,8 @@ fn with_mode(mode: u32) -> sattr3 {
     sattr3 { mode: Nfs3Option::Some(mode & 0o7777), ..sattr3::default() }
 }
 
-/// Attributes by which a repeated call recognises the file that it has created. An exclusive CREATE would not do: a server
-/// that fails in the middle of one leaves the file without its verifier.
+/// Returns attributes by which a retried CREATE recognises the file that it has created. An exclusive CREATE
+/// would not do: a server that fails in the middle of one leaves the file without its verifier.
 fn marked(mode: u32) -> (sattr3, nfstime3) {
     let seconds = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs() as u32);
     let mark =
@@ -104,7 +104,8 @@ impl Share {
         lock(&self.inodes)
     }
 
-    /// Fails if this node has lost a lock since the request arrived. A lock often protects other files than its own.
+    /// Fails if this node has lost any lock since the request arrived, because a lock often protects files
+    /// other than the locked one.
     async fn fence(&self) -> Result<()> {
         self.nfs.settle().await;
         self.locks.confirm().await;
@@ -196,7 +197,8 @@ impl Share {
     async fn set_attributes_of(&self, object: nfs_fh3, new_attributes: sattr3) -> Result<fattr3> {
         let commit = nfs3::COMMIT3args { file: object.clone(), offset: 0, count: 0 };
         let change = nfs3::SETATTR3args { object, new_attributes, guard: Nfs3Option::None };
-        // Ganesha does not sync a change of attributes. A commit does, if the same server gets it.
+        // Follow with a commit, because Ganesha does not sync attribute changes. That works only if the same
+        // server gets both calls.
         loop {
             let connections = self.nfs.connections_made();
             let changed = call!(self, NFSPROC3_SETATTR, change => SETATTR3resok).result?;
@@ -226,7 +228,8 @@ impl Share {
                 Err(error) => return Err(error),
             }
             match self.open_existing(name, flags).await {
-                // Another node has removed it, or it was lost with a server that had not confirmed it.
+                // Try again: another node has removed the file, or it was lost with a server that had not
+                // confirmed it.
                 Err(Errno::NOENT | Errno::STALE) => {}
                 Ok(entry) if flags & libc::O_EXCL != 0 => return refuse_if_marked_by_another(entry, mark),
                 opened => return opened,
@@ -234,7 +237,7 @@ impl Share {
         }
     }
 
-    /// For a file that an earlier attempt has created, or another node.
+    /// Opens a file that an earlier attempt or another node has created.
     async fn open_existing(&self, name: &Name, flags: i32) -> Result<Entry> {
         let mut entry = self.lookup(name).await?;
         let is_empty = entry.attributes.size == 0;
@@ -245,7 +248,7 @@ impl Share {
             let empty = sattr3 { size: Nfs3Option::Some(0), ..sattr3::default() };
             entry.attributes = self.set_attributes_of(entry.handle.clone(), empty).await?;
         }
-        // A server shows a new file before the file is durable.
+        // Commit the file, because a server shows a new file before it is durable.
         let commit = nfs3::COMMIT3args { file: entry.handle.clone(), offset: 0, count: 0 };
         call!(self, NFSPROC3_COMMIT, commit => COMMIT3resok).result?;
         Ok(entry)
@@ -287,7 +290,7 @@ impl Share {
 
     pub async fn link(&self, inode: u64, name: &Name) -> Result<Entry> {
         self.link_at(self.handle(inode).await?, self.place(name).await?).await?;
-        // After a repetition, the name may be another node's.
+        // After a retry, the name may belong to another node's file.
         Some(self.lookup(name).await?).filter(|entry| entry.inode == inode).ok_or(Errno::EXIST)
     }
 
@@ -297,12 +300,12 @@ impl Share {
             .map(drop)
     }
 
-    /// Before a name is removed: gives the file a hidden one, if it is open on this node.
+    /// Gives a file a hidden name before its name is removed, if it is open on this node.
     async fn keep_if_open(&self, entry: Entry) -> Result<()> {
         if !self.inodes().needs_hiding(entry.inode) {
             return Ok(());
         }
-        // In the root, where it keeps no directory from being removed.
+        // Hide the file in the root, where it keeps no directory from being removed.
         let name = format!(".nfs{:016x}{:08x}", entry.inode, crate::random()).into_bytes();
         let hidden = self.place(&Name { parent: FUSE_ROOT_ID, name }).await?;
         self.link_at(entry.handle, copy(&hidden)).await?;
@@ -316,13 +319,14 @@ impl Share {
     pub async fn remove(&self, name: &Name) -> Result<()> {
         let (entry, object) = (self.lookup(name).await?, self.place(name).await?);
         let inode = entry.inode;
-        // Files must be removable from a full share.
+        // Ignore errors, because files must be removable even from a full share.
         let _ = self.keep_if_open(entry).await;
         self.vacate(name, inode, NFS_PROGRAM::NFSPROC3_REMOVE, &nfs3::REMOVE3args { object }).await.map(drop)
     }
 
-    /// Makes a call that takes a name from the file `inode`. It is repeated only while that file has the name: after a lost
-    /// reply, another node may have created a file there. None: the name is gone, and no reply has confirmed the call.
+    /// Makes a call that removes a name from the file `inode`. It is retried only while that file has the
+    /// name, because after a lost reply another node may have created a file there. Returns `None` if the
+    /// name is gone and no reply has confirmed the call.
     async fn vacate(
         &self,
         name: &Name,
@@ -343,7 +347,7 @@ impl Share {
         }
     }
 
-    /// For a hidden name, which is never used again.
+    /// Removes a hidden name, which is never used again.
     pub async fn remove_at(&self, object: diropargs3<'_>) -> Result<()> {
         call!(self, NFSPROC3_REMOVE, nfs3::REMOVE3args { object } => REMOVE3resok)
             .unless_repeated(Errno::NOENT)
@@ -431,7 +435,8 @@ impl Share {
         }
     }
 
-    /// An attempt that lost its lock may have written some or all of the bytes. It is completed, unless other bytes are there.
+    /// Returns the offset for an append. An earlier attempt that lost its lock may have written some or all
+    /// of the bytes; it is continued at the same offset unless other bytes are there.
     async fn append_offset(&self, inode: u64, bytes: &[u8], attempted_at: Option<u64>) -> Result<u64> {
         let size = self.attributes_of(self.handle(inode).await?).await?.size;
         let Some(offset) = attempted_at.filter(|offset| *offset < size) else { return Ok(size) };
@@ -455,7 +460,7 @@ impl Share {
             },
             kind: match entry.name_attributes {
                 Nfs3Option::Some(attributes) => attributes.type_,
-                // Only `.` and `..` come without.
+                // Only `.` and `..` come without attributes.
                 Nfs3Option::None => ftype3::NF3DIR,
             },
             name: entry.name.0.into_owned(),

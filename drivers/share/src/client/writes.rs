@@ -24,18 +24,18 @@ use super::{detached, locks::LOSSES, operations::Share};
 use crate::fuse::TRANSFER_BYTES_MAX;
 
 const PIECE_BYTES: usize = TRANSFER_BYTES_MAX as usize;
-/// A buffer's pieces are sent concurrently.
+/// Maximum size of a file's buffer, whose pieces are sent concurrently.
 const FILE_BYTES_MAX: usize = 4 * PIECE_BYTES;
 const TOTAL_BYTES_MAX: usize = 8 * FILE_BYTES_MAX;
 const BUFFER_TIME: Duration = Duration::from_secs(1);
-/// Left for what other nodes write between two measurements of the free space.
+/// Free space reserved for what other nodes write between two measurements.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Write {
     /// The number of the open file.
     pub descriptor: u64,
-    /// None: at the end of the file.
+    /// `None` appends to the end of the file.
     pub offset: Option<u64>,
     pub bytes: Vec<u8>,
 }
@@ -45,20 +45,21 @@ pub struct Buffer {
     pending: Option<Write>,
     /// The number of locks that this node had lost when the first byte was accepted.
     losses: u64,
-    /// By descriptor, until they are reported.
+    /// Errors by file descriptor, until they are reported.
     errors: HashMap<u64, Errno>,
 }
 
-/// What all buffers of a mount have in common.
+/// The memory budget shared by all write buffers of a mount.
 #[derive(Default)]
 pub struct Budget {
     buffered: AtomicUsize,
-    /// When the free space was measured, and what later writes have left of it.
+    /// When the share's free space was last measured, and how much of it remains after later writes.
     free: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Write {
-    /// An append is sent as one piece, so that no other comes between its bytes.
+    /// Whether `next` can be merged into this write. An append is sent as one piece, so that no other comes
+    /// between its bytes.
     fn is_continued_by(&self, next: &Self) -> bool {
         let end = self.offset.map(|offset| offset + self.bytes.len() as u64);
         let most = if end.is_some() { FILE_BYTES_MAX } else { PIECE_BYTES };
@@ -68,7 +69,7 @@ impl Write {
 }
 
 impl Share {
-    /// `is_urgent`: the bytes must be durable when this returns.
+    /// Buffers a write. If `is_urgent`, the bytes are durable when this returns.
     pub async fn write(&self, inode: u64, write: Write, is_urgent: bool) -> Result<()> {
         let (descriptor, length) = (write.descriptor, write.bytes.len());
         let is_urgent = is_urgent || !self.may_buffer(length).await;
@@ -111,14 +112,15 @@ impl Share {
         join_all(written.into_iter().map(|inode| self.flush(inode))).await;
     }
 
-    /// Writes a file's buffer, and reports what has failed for the descriptor, or else for another one.
+    /// Flushes a file's buffer. Returns an earlier write error of this descriptor, or else of another one.
     pub async fn commit(&self, inode: u64, descriptor: u64) -> Result<()> {
         let Some(buffer) = self.buffer(inode) else { return Ok(()) };
         let errors = &mut self.empty(inode, buffer.lock_owned().await).await.errors;
         errors.remove(&descriptor).or(errors.values().next().copied()).map_or(Ok(()), Err)
     }
 
-    /// The same for one `close` of the descriptor. The error stays, because the caller may be a child with an inherited copy.
+    /// Flushes a file's buffer for one `close` of the descriptor. An error stays recorded, because the caller
+    /// may be a child with an inherited copy of the descriptor.
     pub async fn close(&self, inode: u64, descriptor: u64) -> Result<()> {
         let Some(buffer) = self.buffer(inode) else { return Ok(()) };
         self.empty(inode, buffer.lock_owned().await)

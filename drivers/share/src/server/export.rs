@@ -38,7 +38,7 @@ const HEAD_SOCKET: &str = "/proc/self/fd/3";
 const SECTOR_BYTES: u64 = 512;
 /// An initiator's write of only zeros frees its range if it has at least this length.
 const ZEROS_BYTES_MIN: usize = 64 << 10;
-/// Requests of ext4 in flight. A head's flush covers the completed writes of all connections.
+/// Number of ext4's requests in flight. A head's flush covers the completed writes of all connections.
 const WORKERS: usize = 8;
 /// The largest range of one zeroing request, so that freeing a large file does not delay other requests.
 const ZERO_BYTES_MAX: u64 = 64 << 20;
@@ -53,20 +53,22 @@ pub struct Config {
     pub user: User,
 }
 
-/// What uses the file.
+/// The consumer of the exported file.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum User {
     Ext4,
-    /// Each of its writes is flushed.
+    /// Each write of tgtd is flushed.
     Tgtd,
 }
 
 pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<()> {
-    // Its allocations must not wait for writes that it has to carry out itself. A container may not permit this.
+    // Mark this process as an I/O flusher, so that its allocations do not wait for writes that it has to
+    // execute itself. A container may not permit this.
     let _ = rustix::process::configure_io_flusher_behavior(true);
     let (owner, options) = match user {
         User::Ext4 => {
-            // In this process, because it ends with every server, and has none of ganesha's restrictions.
+            // Serve the append lock in this process, because it ends with every server, and has none of
+            // ganesha's restrictions.
             crate::append_lock::serve(volume)?;
             (0, "rootmode=100000")
         }
@@ -107,8 +109,9 @@ type Job = Box<dyn FnOnce(&Disk) + Send>;
 struct Disk {
     /// The connections without a request.
     idle: Mutex<Vec<Head>>,
-    /// resize2fs and e2fsck write a superblock field by field, and a crash in between would leave it with a wrong checksum. The
-    /// fields are collected here until the next other request, and written at once.
+    /// Buffers writes to the superblock. resize2fs and e2fsck write it field by field, and a crash in between
+    /// would leave a wrong checksum. The fields are collected until the next other request, and then written
+    /// together.
     superblock: Mutex<Option<Vec<u8>>>,
 }
 
@@ -138,7 +141,8 @@ impl Disk {
         }
     }
 
-    /// A refused read is not repeated: it would delay every other request, including the write that replaces a damaged block.
+    /// Reads a range. A refused read is not retried, because that would delay every other request, including
+    /// the write that replaces a damaged block.
     fn read(&self, range: Range<u64>) -> Result<Vec<u8>, Refused> {
         self.write_superblock();
         let Range { start, end } = whole_sectors(&range);
@@ -187,7 +191,7 @@ impl Disk {
     }
 
     fn write_superblock(&self) {
-        // Other requests wait for it.
+        // Hold the lock during the write, so that other requests wait for it.
         let mut collected = lock(&self.superblock);
         if let Some(superblock) = collected.take() {
             self.retry(|head| head.write(SUPERBLOCK.start, &superblock));
@@ -229,7 +233,7 @@ impl Export {
 
 impl Filesystem for Export {
     fn init(&mut self, _: &Request<'_>, config: &mut KernelConfig) -> Result<(), i32> {
-        // Without it a loop device sends one request at a time.
+        // Without this capability, a loop device sends one request at a time.
         let _ = config.add_capabilities(FUSE_ASYNC_DIO);
         config.set_max_write(TRANSFER_BYTES_MAX).map(drop).map_err(|_| libc::EINVAL)
     }
@@ -308,7 +312,7 @@ impl Filesystem for Export {
         });
     }
 
-    /// A loop device discards and zeroes by this.
+    /// Handles `fallocate`, by which a loop device discards and zeroes.
     fn fallocate(
         &mut self,
         _: &Request<'_>,

@@ -21,9 +21,9 @@ use scp_host::program::{Limit, blocking};
 
 use crate::tool;
 
-/// The directory that clients see. `lost+found` is beside it.
+/// The directory that clients see. `lost+found` is outside it.
 pub const EXPORTED: &str = "files";
-/// Beside it too: ganesha's record of the clients that may reclaim their locks.
+/// Directory, also hidden from clients, with ganesha's record of the clients that may reclaim their locks.
 const CLIENTS: &str = "clients";
 /// The user and group of every file.
 pub const OWNER: u32 = 65534;
@@ -34,18 +34,20 @@ const FORMATTING: &[u8] =
 const MIB: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4096;
 const GROUP_BYTES: u64 = 128 * MIB;
-/// ext4 leaves out a last group that is too small for its own tables.
+/// Minimum growth. ext4 omits a last group that is too small for its own tables.
 const GROWTH_BYTES_MIN: u64 = 4 * MIB;
-/// Inode tables have checksums, and need not be zeroed.
-/// After an error the driver has the file system checked. `remount-ro` would abort the journal, and lose changes that ext4 then
-/// reports as done.
+/// Mount options. Inode tables have checksums, and need not be zeroed. After an error the driver has the file
+/// system checked; `remount-ro` is not used, because it would abort the journal, and lose changes that ext4
+/// then reports as done.
 const MOUNT_OPTIONS: &str = "loop,commit=1,noatime,nosuid,nodev,noexec,noinit_itable,discard,errors=continue";
 
-/// Which changes of names are durable when they return. A takeover loses the others, although a client was told of them.
+/// Which directory changes are durable when they return. A takeover loses the others, although they were
+/// acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Names {
     Synchronous,
-    /// All but those in the directory of a persistent application, which syncs by itself.
+    /// All name changes are durable, except in the directory of a persistent application, which syncs by
+    /// itself.
     Marked,
 }
 
@@ -56,7 +58,7 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
         format(&file, scratch)?;
     }
     let damaged = |error: io::Error| match error.kind() {
-        // The volume has not answered, which says nothing about its contents.
+        // Return a timeout unchanged, because it says nothing about the volume's contents.
         io::ErrorKind::TimedOut => error,
         _ => io::Error::other(format!(
             "the share's file system is damaged, and was not formatted again ({error}). Restore a snapshot or a backup of it"
@@ -74,18 +76,18 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
     if names == Names::Marked {
         super::local::mark_synchronous(at)?;
     }
-    // Without it, older kernels write one page at a time.
+    // Without direct I/O, older kernels write one page at a time.
     if let Err(error) = tool(Command::new("losetup").arg("--direct-io=on").arg(device(at)?)) {
         tracing::warn!(%error, "the share's loop device has no direct I/O");
     }
     Ok(())
 }
 
-/// Changes of names in it are durable when they return.
+/// Creates the directory for ganesha's client records. Name changes in it are durable when they return.
 pub fn make_clients_dir(mounted: &Path) -> io::Result<PathBuf> {
     let dir = mounted.join(CLIENTS);
     fs::create_dir_all(&dir)?;
-    // A restored file system may have a link there.
+    // Do not follow symlinks, because a restored file system may have one there.
     let opened =
         rustix::fs::open(&dir, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
     let flags = rustix::fs::ioctl_getflags(&opened)?;
@@ -95,12 +97,13 @@ pub fn make_clients_dir(mounted: &Path) -> io::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Lets the unmounted file system fill its volume. A mounted one grows only with `CAP_SYS_RESOURCE`, which a container may lack.
+/// Grows the unmounted file system to fill its volume. A mounted one can grow only with `CAP_SYS_RESOURCE`,
+/// which a container may lack.
 ///
-/// With `meta_bg` nothing is moved. resize2fs marks the file system as faulty until it has finished, so after a crash it is
-/// repaired, and grown again.
+/// With `meta_bg` nothing is moved. resize2fs marks the file system as faulty until it has finished, so after
+/// a crash it is repaired, and grown again.
 fn grow(disk: &Path) -> io::Result<()> {
-    // Replays the journal.
+    // The check replays the journal.
     check(disk, &["-p"])?;
     tool(Command::new("resize2fs").arg("-f").arg(disk))
 }
@@ -134,7 +137,7 @@ fn is_blank(file: &File) -> io::Result<bool> {
     let start = if size < GROUP_BYTES + 8 * MIB { size } else { 8 * MIB };
     let groups = [3_u64, 5, 7].into_iter().flat_map(|base| (0..12).map(move |power| base.pow(power)));
     let backups = groups.map(|group| group * GROUP_BYTES).filter(|offset| *offset < size);
-    // The first block alone: it decides at every start but the first.
+    // Read the first block alone, because it settles the question at every start but the first.
     let ranges = std::iter::once(0..BLOCK_BYTES).chain(megabytes(0..start));
     let zeros = vec![0; MIB as usize];
     for range in ranges.chain(backups.map(|offset| offset..offset + BLOCK_BYTES)) {
@@ -174,7 +177,7 @@ fn format(volume: &File, scratch: &Path) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// Makes only the repairs that are safe without a person.
+/// Checks the file system, and makes only the repairs that are safe without an administrator.
 fn check(disk: &Path, options: &[&str]) -> io::Result<()> {
     let status =
         blocking::wait(Command::new("e2fsck").args(options).arg(disk).spawn()?, Limit::PROGRESS)?.status;

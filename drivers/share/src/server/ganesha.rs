@@ -25,7 +25,8 @@ use crate::{
 };
 
 pub const COMMAND: &str = "share-server";
-/// Tenants send it requests. It keeps what it needs to act as the files' owner and to open them by handle.
+/// Capabilities of ganesha, which handles tenants' requests. It keeps only those needed to act as the files'
+/// owner and to open them by handle.
 const CAPABILITIES: &str =
     "--bounding-set=-all,+chown,+dac_override,+dac_read_search,+fowner,+fsetid,+setuid,+setgid";
 const RECOVERY_ROOT: &str = "var/lib/nfs/ganesha";
@@ -34,7 +35,7 @@ const RPCBIND_TIMEOUT: Duration = Duration::from_secs(20);
 pub fn run(files: &Files) -> io::Result<()> {
     let (root, disk) = (files.0.join("root"), files.export().mount_point);
     let report = |files: &Files, error: io::Error| {
-        // It is also returned.
+        // The error is also returned, so a failure to record it is harmless.
         let _ = scp_host::file::write_private(files.problem(), error.to_string());
         error
     };
@@ -51,7 +52,7 @@ pub fn run(files: &Files) -> io::Result<()> {
         }
     }
     let device = filesystem::device(&share)?;
-    // Ganesha reads the UUID from it.
+    // Ganesha needs the device, from which it reads the file system's UUID.
     bind(&device, &root)?;
     std::env::set_current_dir(&root)?;
     rustix::process::pivot_root(".", ".")?;
@@ -63,7 +64,8 @@ pub fn run(files: &Files) -> io::Result<()> {
     start_rpcbind(&files).map_err(|error| report(&files, error))?;
     fs::write("/run/ganesha.conf", configuration(&name))?;
     scp_host::file::write_private(files.device(), device.as_os_str().as_encoded_bytes())?;
-    // Clients recognise a new server by this number, and send again what it may have lost. The default is a time in seconds.
+    // Clients recognise a new server by this number, and resend the writes that the old one may have lost.
+    // The default would be a time in seconds.
     let instance = (crate::random() >> 1).to_string();
     let options =
         ["-F", "-L", "STDERR", "-f", "/run/ganesha.conf", "-p", "/run/ganesha.pid", "-E", &instance];
@@ -115,7 +117,7 @@ fn bind(device: &Path, root: &Path) -> io::Result<()> {
     Ok(mount_bind(device, inside)?)
 }
 
-/// Ganesha does not serve NFS 3 without registering. No client asks rpcbind.
+/// Starts rpcbind, because Ganesha does not serve NFS 3 without registering there. No client queries it.
 fn start_rpcbind(files: &Files) -> io::Result<()> {
     let rpcbind = Supervised::at(files.rpcbind());
     rpcbind.start(Command::new("rpcbind").arg("-f"))?;
@@ -131,11 +133,12 @@ fn start_rpcbind(files: &Files) -> io::Result<()> {
     Err(io::Error::other(format!("rpcbind does not start: {}", rpcbind.last_log_line())))
 }
 
-/// A handle consists of `Export_Id`, the UUID, and the inode's number and generation, so it is valid on every node.
-/// Attributes are not cached: a client appends at the size that it is given.
+/// Builds ganesha's configuration. A file handle consists of `Export_Id`, the UUID, and the inode's number
+/// and generation, so it is valid on every node. Attributes are not cached, because a client appends at the
+/// size that it is given.
 ///
-/// A client reclaims its locks only from a server of the same `name`. The grace period for that ends as soon as all recorded
-/// clients have returned.
+/// A client reclaims its locks only from a server with the same `name`. The grace period for that ends as
+/// soon as all recorded clients have returned.
 fn configuration(name: &str) -> String {
     let (mount_port, lease) = (NFS_PORT + 1, LEASE_TIME.as_secs());
     let grace = lease + 2;

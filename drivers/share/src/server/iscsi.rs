@@ -48,9 +48,9 @@ const PORTAL_START_TIMEOUT: Duration = Duration::from_secs(20);
 /// An exported volume whose head is on this node.
 pub struct IscsiTarget {
     pub head: Server,
-    /// Of the portal.
+    /// The portal's address.
     pub address: Ipv4Addr,
-    /// For CHAP, or why it is unavailable. A target that runs does not need it.
+    /// The CHAP password, or why it is unavailable. A running target does not need it.
     pub password: Result<String, String>,
 }
 
@@ -64,7 +64,7 @@ pub struct IscsiTargets {
 #[derive(Default)]
 struct State {
     watchdog: Watchdog,
-    /// Of the last call that looked.
+    /// The outcome of the last call that checked.
     last: Option<Outcome>,
 }
 
@@ -84,11 +84,11 @@ impl IscsiTargets {
         Files(self.run.join(volume.to_string()))
     }
 
-    /// Has the volume served. An error says why it is not; call again. The call may be cancelled.
+    /// Ensures that the volume is served. An error says why it is not; call again. The call may be cancelled.
     pub async fn serve(&self, target: &IscsiTarget) -> io::Result<()> {
         let Server { volume, epoch, .. } = target.head;
         let mut state = self.states.lock(volume).await;
-        // The watchdog counts probes, and relies on their interval.
+        // Reuse a recent result, because the watchdog counts probes and relies on their interval.
         let is_recent = |last: &&Outcome| last.epoch == epoch && last.at.elapsed() < PROBE_INTERVAL;
         if let Some(last) = state.last.as_ref().filter(is_recent) {
             return last.result.clone().map_err(io::Error::other);
@@ -96,7 +96,8 @@ impl IscsiTargets {
         let (files, at) = (self.files(volume), Instant::now());
         let result = self.reconcile(target, &files, &mut state.watchdog).await;
         crate::bound_logs(&files.0);
-        // A head that was granted a moment ago is about to listen.
+        // Do not cache the result until the target has started: a head that was granted a moment ago may be
+        // about to listen.
         let is_final = files.record().is_some_and(|record| record.epoch == epoch);
         let outcome = Outcome { epoch, at, result: result.as_ref().map_err(ToString::to_string).copied() };
         state.last = is_final.then_some(outcome);

@@ -19,14 +19,15 @@ use super::{
 };
 use crate::{LocalUse, Shares, tool};
 
-/// How to reach the file system.
+/// How to reach a share's file system on its server.
 #[derive(Debug, Clone)]
 pub struct Local {
-    /// The pid file of a process in whose mount namespace it is. The file exists only while the server is ready.
+    /// PID file of a process in whose mount namespace the share is mounted. The file exists only while the
+    /// server is ready.
     pub server: PathBuf,
     /// The share's files in that namespace.
     pub path: PathBuf,
-    /// The directory for the users' pid files.
+    /// The directory for the pid files of local processes that use the share directly.
     pub users: PathBuf,
     /// The user and group id of the files that clients own.
     pub owner: u32,
@@ -46,7 +47,7 @@ impl Shares {
         let Some(server) = process::find(&files.ganesha()).filter(|_| files.device().exists()) else {
             return Ok(());
         };
-        // In a child process: a thread that waits for a hung volume would keep `scpd` from exiting.
+        // Sync in a child process: a thread that waits for a hung volume would keep `scpd` from exiting.
         let mut sync = tokio::process::Command::new("sync");
         sync.arg("--file-system").arg(format!("/proc/{}/root/share", server.as_raw_nonzero()));
         scp_host::program::run(&mut sync).await.map(drop)
@@ -62,13 +63,13 @@ impl Files {
         self.0.join("users")
     }
 
-    /// The users' pid files.
+    /// The pid files of local processes that use the share directly.
     pub(super) fn user_files(&self) -> Vec<PathBuf> {
         let paths = fs::read_dir(self.users()).into_iter().flatten().flatten().map(|entry| entry.path());
         paths.filter(|path| path.extension().is_some_and(|it| it == "pid")).collect()
     }
 
-    /// For a server that answers. Also forgets the users that have ended.
+    /// Lets local processes use a server that responds. Also forgets those that have exited.
     pub(super) fn admit_users(&self, local_use: LocalUse) -> io::Result<()> {
         if local_use == LocalUse::None {
             return Ok(());
@@ -83,12 +84,13 @@ impl Files {
         scp_host::file::replace(&self.local(), &fs::read(self.ganesha())?)
     }
 
-    /// Gives the users some time to finish their requests and to sync. The caller kills the rest.
+    /// Gives the local processes that use the share some time to finish their requests and to sync. The
+    /// caller kills the rest.
     pub(super) async fn dismiss_users(&self, patience: Duration) -> io::Result<()> {
         ignore_missing(fs::remove_file(self.local()))?;
         let users = self.user_files();
         for pid in users.iter().filter_map(|file| process::find(file)) {
-            // It may have ended.
+            // Ignore the error: the process may already have exited.
             let _ = kill_process(pid, Signal::TERM);
         }
         let ended = async {
@@ -101,8 +103,9 @@ impl Files {
     }
 }
 
-/// For a file system that is mounted without `dirsync`: marks all directories but the application's as synchronous, so that
-/// a VM's changes of names stay durable. New directories inherit the mark. The top one is marked last.
+/// Marks all directories except the application's as synchronous, so that a VM's directory changes stay
+/// durable on a file system that is mounted without `dirsync`. New directories inherit the flag. The top
+/// directory is marked last.
 pub(super) fn mark_synchronous(mounted: &Path) -> io::Result<()> {
     let top = mounted.join(EXPORTED);
     let (own, flags) = (top.join(DIRECTORY), rustix::fs::ioctl_getflags(fs::File::open(&top)?)?);

@@ -51,7 +51,7 @@ const PREFIX: &str = "server-";
 const START_WAIT: Duration = Duration::from_secs(5);
 /// How long an unmount may take before the server is ended by force.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the local users of a working server get for their requests before it is replaced.
+/// How long local processes get to finish their requests before a working server is replaced.
 const USERS_PATIENCE: Duration = Duration::from_secs(10);
 /// The time before a start that has failed is repeated.
 const RESTART_DELAY: Duration = Duration::from_secs(3);
@@ -69,12 +69,12 @@ impl Files {
         self.0.join("ganesha.pid")
     }
 
-    /// In place of ganesha, if the volume is exported over iSCSI.
+    /// The file of tgtd, which replaces ganesha if the volume is exported over iSCSI.
     fn tgtd(&self) -> PathBuf {
         self.0.join("tgtd.pid")
     }
 
-    /// In front of tgtd.
+    /// The file of the portal in front of tgtd.
     fn portal(&self) -> PathBuf {
         self.0.join("portal.pid")
     }
@@ -87,12 +87,13 @@ impl Files {
         self.0.join("rpcbind.pid")
     }
 
-    /// Names the loop device, once the file system is ready and ganesha starts. Empty once an iSCSI target is ready.
+    /// Path of the file that names the loop device once the file system is ready and ganesha starts. For an
+    /// iSCSI target, the file is empty and marks it as ready.
     fn device(&self) -> PathBuf {
         self.0.join("device")
     }
 
-    /// What went wrong at the start.
+    /// The file that records what went wrong at startup.
     fn problem(&self) -> PathBuf {
         self.0.join("problem")
     }
@@ -153,18 +154,19 @@ impl Files {
         let servers = [self.ganesha(), self.rpcbind(), self.portal(), self.tgtd()];
         let kill = |files: &[PathBuf]| {
             for pid in files.iter().filter_map(|file| process::find(file)) {
-                // It may have ended.
+                // Ignore the error: the process may already have exited.
                 let _ = kill_process_group(pid, Signal::KILL);
             }
         };
         kill(&servers);
-        // Listed afterwards: a user that registers later finds no server.
+        // List the local processes after killing the server, because one that registers later finds no
+        // server.
         kill(&self.user_files());
     }
 
     async fn stop(&self, unmount_timeout: Duration) -> io::Result<()> {
         self.dismiss_users(unmount_timeout).await?;
-        // First, so that it cannot pass the errors of an aborted export on to clients.
+        // Kill the server first, so that it cannot pass the errors of an aborted export on to clients.
         self.kill_servers();
         let unmounted = async || {
             process::wait_for_end(&self.ganesha()).await?;
@@ -172,7 +174,7 @@ impl Files {
             process::wait_for_end(&self.portal()).await?;
             process::kill(&self.rpcbind()).await
         };
-        // What clients were told is in the journal, so the unmount is not needed.
+        // Acknowledged writes are in the journal, so the unmount need not succeed.
         let _ = timeout(unmount_timeout, unmounted()).await;
         self.export().end().await?;
         process::kill(&self.guard()).await?;
@@ -181,14 +183,14 @@ impl Files {
     }
 }
 
-/// What a server was started for.
+/// The parameters that a server was started with.
 #[derive(Serialize, Deserialize)]
 struct Record {
     epoch: Epoch,
     size: u64,
-    /// Of the head's socket file, which the export holds open.
+    /// Inode of the head's socket file, which the export holds open.
     socket_inode: u64,
-    /// It is [`LocalUse::Only`].
+    /// Whether the use is [`LocalUse::Only`].
     #[serde(default)]
     is_only_local: bool,
 }
@@ -200,7 +202,7 @@ pub struct State {
     watchdog: Watchdog,
 }
 
-/// What `serve` returns without looking again.
+/// The cached result that `serve` returns without checking again.
 struct Outcome {
     epoch: Epoch,
     size_mib: u64,
@@ -219,9 +221,10 @@ impl Shares {
         Files(self.config.run.join(format!("{PREFIX}{volume}")))
     }
 
-    /// Has the share served. `Ok`: it has answered a request within the last three seconds. An error says why not; call again.
+    /// Ensures that the share is served. `Ok` means that it has answered a request within the last three
+    /// seconds. An error says why not; call again.
     ///
-    /// It takes some seconds at most, and may be cancelled.
+    /// The call takes some seconds at most, and may be cancelled.
     pub async fn serve(&self, server: &Server) -> io::Result<()> {
         let mut state = self.servers.lock(server.volume).await;
         let (began, files, &Server { epoch, size_mib, local_use, .. }) =
@@ -271,7 +274,7 @@ impl Shares {
             .collect()
     }
 
-    /// As of the last probe of [`Self::serve`] that was answered.
+    /// The usage as of the last answered probe of [`Self::serve`].
     pub fn usage(&self, volume: ResourceId) -> Option<Usage> {
         lock(&self.usage).get(&volume).copied()
     }
@@ -290,7 +293,8 @@ impl Shares {
                 files.stop(Duration::ZERO).await?;
             } else {
                 let answer = self.ping(server.volume, state).await;
-                // An application that uses the file system directly would restart, so the old program stays until it does.
+                // Postpone the upgrade while an application uses the file system directly, because it would
+                // have to restart.
                 let is_outdated = answer.is_ok()
                     && files.user_files().is_empty()
                     && files.export().process().is_outdated(&self.config.program);
@@ -299,7 +303,7 @@ impl Shares {
                     return verdict(&files, answer);
                 };
                 tracing::warn!(volume = %server.volume, reason, "replacing a share's server");
-                // A start that fails slowly has not been reported yet.
+                // Report the problem of a start that failed slowly, because no earlier call has seen it.
                 if answer.is_err() && files.problem().exists() {
                     let problem = verdict(&files, answer);
                     return files.stop(UNMOUNT_TIMEOUT).await.and(problem);

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-/// What a head calls its export.
+/// The name of a head's export.
 const EXPORT: &[u8] = b"disk";
 const GREETING: &[u8; 16] = b"NBDMAGICIHAVEOPT";
 /// Fixed newstyle, no zeroes.
@@ -25,7 +25,7 @@ enum Kind {
     Zero = 6,
 }
 
-/// The head's answer that it cannot execute a request, with an error number. The connection stays usable.
+/// The head's error reply to a request, with an error number. The connection stays usable.
 #[derive(Debug)]
 pub struct Refused(u32);
 
@@ -58,7 +58,8 @@ impl Head {
         Ok(Self { stream, size })
     }
 
-    /// A head refuses a read only if no in-sync replica can read the range. While one is unreachable, it waits.
+    /// Reads a range. A head refuses a read only if no in-sync replica can read the range, and waits while
+    /// one is unreachable.
     pub fn read(&mut self, offset: u64, length: usize) -> io::Result<Result<Vec<u8>, Refused>> {
         if let Err(error) = self.request(Kind::Read, offset, length, &[]) {
             return error.downcast().map(Err);
@@ -72,7 +73,7 @@ impl Head {
         self.request(Kind::Write, offset, bytes.len(), bytes)
     }
 
-    /// The range reads as zeros afterwards, and takes no space.
+    /// Zeroes a range and frees its space.
     pub fn zero(&mut self, offset: u64, length: usize) -> io::Result<()> {
         self.request(Kind::Zero, offset, length, &[])
     }

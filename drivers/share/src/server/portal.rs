@@ -27,7 +27,7 @@ const SCSI_COMMAND: u8 = 0x01;
 const COMMAND_BLOCK: Range<usize> = 32..48;
 /// WRITE SAME (10) and WRITE SAME (16).
 const WRITE_SAME: [u8; 2] = [0x41, 0x93];
-/// Reserved for vendors.
+/// A command code from the range reserved for vendors.
 const UNKNOWN_COMMAND: u8 = 0xff;
 const BUFFER_BYTES: usize = 64 << 10;
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,7 +35,7 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Serialize, Deserialize)]
 pub struct Config {
     pub volume: ResourceId,
-    /// Of the portal. tgtd has it too, because discovery returns the address of tgtd's socket.
+    /// The portal's address. tgtd has it too, because discovery returns the address of tgtd's socket.
     pub address: Ipv4Addr,
     pub user: u32,
 }
@@ -89,7 +89,7 @@ pub(crate) async fn pass_requests(
     }
 }
 
-/// The additional header segments and the padded data.
+/// Size of the additional header segments and the padded data that follow a header.
 fn bytes_after(header: &[u8; HEADER_BYTES]) -> u64 {
     let data = u32::from_be_bytes([0, header[5], header[6], header[7]]);
     u64::from(header[4]) * 4 + u64::from(data).next_multiple_of(4)

@@ -26,20 +26,21 @@ use tokio::io::AsyncWriteExt;
 use crate::{fuse::POLL_INTERVAL, own_command};
 
 pub const COMMAND: &str = "share-iscsi-setup";
-/// Below the user ids of databases and applications.
+/// First user ID of tgtd processes, below those of databases and applications.
 const FIRST_USER: u32 = 0x3000_0000;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// The caching mode page with the write cache off, so that initiators send no flushes.
 const NO_WRITE_CACHE: &str = "8:0:18:0x10:0:0xff:0xff:0:0:0xff:0xff:0xff:0xff:0x80:0x14:0:0:0:0:0:0";
-/// Of `struct tgtadm_req` on 64-bit machines.
+/// Size of `struct tgtadm_req` on 64-bit machines.
 const HEADER_BYTES: usize = 120;
 
-/// The user of the tgtd above an export. No two processes that live have the same pid, so no two targets have the same user.
+/// Returns the user id for an export's tgtd. It is derived from the export's pid, so no two running targets
+/// share a user.
 pub fn user_of(export: Pid) -> u32 {
     FIRST_USER + export.as_raw_nonzero().get().unsigned_abs()
 }
 
-/// Gives up root, in a process that has one thread.
+/// Drops root privileges. The process must have only one thread.
 pub fn become_user(id: u32) -> io::Result<()> {
     let (user, group) = (Uid::from_raw(id), Gid::from_raw(id));
     set_no_new_privs(true)?;
@@ -58,7 +59,8 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// With one I/O thread, a write of a session that has ended cannot overtake a write of the next session.
+    /// Builds tgtd's command line. It has one I/O thread, so that a write of an ended session cannot overtake
+    /// a write of the next session.
     pub fn command_line(&self) -> Vec<String> {
         let user = self.user;
         let rest = format!(
@@ -148,7 +150,8 @@ pub fn run(setup: &Setup) -> io::Result<()> {
         (Object::LogicalUnit, Operation::Update, format!("targetOps {identity},mode_page={NO_WRITE_CACHE}")),
         (Object::Account, Operation::New, format!("user={CHAP_USER},password={password}")),
         (Object::Account, Operation::Bind, format!("user={CHAP_USER}")),
-        // Last, because a target without an account needs no password. The router's firewall has the allowed ranges.
+        // Admit initiators last, because a target without an account needs no password. The router's firewall
+        // enforces the allowed address ranges.
         (Object::Target, Operation::Bind, "initiator-address=ALL".to_owned()),
     ];
     steps

@@ -13,7 +13,7 @@ use rustix::{
 use self::ring::Ring;
 use crate::Buffer;
 
-/// Offsets and lengths are multiples of 4096.
+/// An I/O operation. Offsets and lengths are multiples of 4096.
 #[derive(Debug)]
 pub enum Operation {
     /// Fills the buffer. Bytes beyond the length of the disk are zeros.
@@ -37,8 +37,8 @@ pub enum Operation {
     },
 }
 
-/// Operations that are in flight together complete in any order. A power cut keeps any subset of the sectors that were
-/// changed since the last sync.
+/// A disk. Operations that are in flight together complete in any order. A power cut keeps any subset of the
+/// sectors that were changed since the last sync.
 pub trait Disk {
     /// Returns the operation's buffer, or an empty one.
     fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>>;
@@ -55,7 +55,7 @@ pub trait Disk {
 pub struct Engine(Option<Rc<Ring>>);
 
 impl Engine {
-    /// Needs a `tokio::task::LocalSet`. Fails if the kernel has no io_uring or forbids it.
+    /// Uses io_uring. Needs a `tokio::task::LocalSet`, and fails if the kernel has no io_uring or forbids it.
     pub fn io_uring() -> io::Result<Self> {
         Ring::start().map(|ring| Self(Some(ring)))
     }
@@ -69,14 +69,14 @@ impl Engine {
 /// A file, with direct I/O where its file system has that.
 pub struct FileDisk {
     file: Arc<File>,
-    /// A read that ends before this has met a truncation by another program.
+    /// Expected length of the file. A read that ends earlier means that another program has truncated it.
     length: Cell<u64>,
     engine: Engine,
 }
 
 impl FileDisk {
     pub fn new(file: File, engine: &Engine) -> io::Result<Self> {
-        // Without it, I/O goes through the page cache, and is as durable.
+        // Without `O_DIRECT`, I/O goes through the page cache, and is just as durable.
         let _ = rustix::fs::fcntl_setfl(&file, OFlags::DIRECT);
         Ok(Self { length: Cell::new(file.metadata()?.len()), file: Arc::new(file), engine: engine.clone() })
     }
@@ -90,7 +90,7 @@ impl FileDisk {
                 Ok(bytes) if bytes >= required_bytes(&operation, length) => {
                     return Ok(into_buffer(operation));
                 }
-                // A thread repeats a short transfer, and finds out why it was short.
+                // Repeat a short transfer on a thread, which finds out why it was short.
                 Ok(_) => {}
                 Err(error)
                     if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
@@ -126,7 +126,7 @@ impl Disk for FileDisk {
     }
 }
 
-/// How many bytes a complete transfer has.
+/// The number of bytes that a complete transfer must have.
 fn required_bytes(operation: &Operation, length: u64) -> usize {
     match operation {
         Operation::Read { offset, buffer } => {

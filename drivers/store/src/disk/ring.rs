@@ -20,9 +20,10 @@ use tokio::{
 
 use super::{Operation, PUNCH};
 
-/// Operations that the kernel has at one time. The completion queue is twice as long, so it cannot overflow.
+/// Maximum number of operations in the kernel at one time. The completion queue is twice as long, so it
+/// cannot overflow.
 const IN_FLIGHT_MAX: u32 = 128;
-/// After a submission has failed, which happens when the kernel lacks memory.
+/// Retry delay after a failed submission, which happens when the kernel lacks memory.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 type Outcome = (Operation, io::Result<usize>);
@@ -35,7 +36,7 @@ struct Job {
 
 #[derive(Default)]
 pub(super) struct Ring {
-    /// Bounded by the requests that the callers have in flight.
+    /// Waiting jobs. Their number is bounded by the requests that the callers have in flight.
     queue: RefCell<VecDeque<Job>>,
     queued: Notify,
 }
@@ -86,7 +87,7 @@ impl Driver {
         loop {
             self.push(&ring);
             if !self.uring().submission().is_empty() {
-                // What was not submitted stays in the queue.
+                // Entries that were not submitted stay in the queue.
                 let _ = self.uring().submit();
             }
             if self.complete() > 0 {
@@ -128,14 +129,15 @@ impl Driver {
 }
 
 impl Drop for Driver {
-    /// A thread waits for the operations in flight. Their files stay open, and so locked, until they have completed.
+    /// Starts a thread that waits for the operations in flight. Their files stay open, and so locked, until
+    /// they have completed.
     fn drop(&mut self) {
         let Some(mut uring) = self.uring.take().filter(|_| !self.in_flight.is_empty()) else { return };
         // Leaked if no thread can be started.
         let mut in_flight = ManuallyDrop::new(std::mem::take(&mut self.in_flight));
         let _ = std::thread::Builder::new().spawn(move || {
             while !in_flight.is_empty() {
-                // It is repeated after a signal, and while the kernel lacks memory.
+                // The loop retries after a signal, and while the kernel lacks memory.
                 let _ = uring.submit_and_wait(1);
                 uring.completion().for_each(|completion| drop(in_flight.remove(&completion.user_data())));
             }

@@ -38,11 +38,12 @@ const CHUNK: usize = CHUNK_BYTES as usize;
 const GROUP_PAGES: usize = 256;
 const GROUP_SLOTS: usize = GROUP_PAGES * PAGE_RECORDS;
 const GROUP_BYTES: usize = GROUP_PAGES * BLOCK + GROUP_SLOTS * CHUNK;
-/// The file doubles, by at most these pages of records: one sync for 192 MiB of slots.
+/// Maximum growth step in pages of records; below it the file doubles. It costs one sync for 192 MiB of
+/// slots.
 const GROWTH_PAGES_MAX: usize = 32;
-/// Bounds the memory of one write or trim to 4 MiB.
+/// Maximum number of chunks saved in one step, which bounds the memory of one write or trim to 4 MiB.
 const SAVE_CHUNKS_MAX: u64 = 64;
-/// Slots that one commit frees. The guest's writes share that commit.
+/// Maximum number of slots that one commit frees. The guest's writes share that commit.
 const RECLAIM_SLOTS_MAX: usize = 1024;
 
 fn page_offset(page: usize) -> u64 {
@@ -57,17 +58,18 @@ pub(super) struct SnapshotFile {
     pub(super) number: u64,
     disk: Rc<dyn Disk>,
     pub(super) table: RefCell<Table>,
-    /// On chunks. A writer holds its lock until the saved version is durable.
+    /// Locks on chunks. A writer holds its lock until the saved version is durable.
     pub(super) locks: Locks,
     /// Held while records or the header are written.
     committing: Mutex<()>,
-    /// As in the header.
+    /// The number of commits, as in the header.
     commits: Cell<u64>,
     /// Counts the calls of [`Self::commit`]; `served` is its value when the last successful commit started.
     requested: Cell<u64>,
     served: Cell<u64>,
     has_unsynced_data: Cell<bool>,
-    /// Set before any write proceeds without saving its chunks.
+    /// Whether this snapshot file is no longer in use. Set before any write proceeds without saving its
+    /// chunks.
     pub(super) has_ended: Cell<bool>,
 }
 
@@ -91,11 +93,11 @@ impl SnapshotFile {
         }
     }
 
-    /// Fails if either this file or the store's is an earlier copy.
+    /// Opens the snapshot file. Fails if it or the store's file is an outdated copy.
     pub(super) async fn open(store: &Store, directory: &dyn SnapshotDirectory) -> io::Result<Self> {
         let live = store.header();
         let file = Self::new(live.snapshot_file, directory.open(live.snapshot_file).await?);
-        // The previous process may have ended between a write and its sync.
+        // Sync first, because the previous process may have ended between a write and its sync.
         file.disk.run(Operation::Sync).await?;
         let header = file.read_header().await?;
         let (pages, commits, generation) = (header[1] as usize, header[2], header[3]);
@@ -133,7 +135,7 @@ impl SnapshotFile {
         }
     }
 
-    /// `records` starts with those of the page.
+    /// Encodes the write of one page. `records` starts with that page's records.
     fn encode_page(&self, page: usize, records: &[Record]) -> Operation {
         let (offset, mut buffer) = (page_offset(page), Buffer::zeroed(BLOCK));
         let sectors = buffer.chunks_exact_mut(SECTOR).zip((offset..).step_by(SECTOR));
@@ -149,7 +151,8 @@ impl SnapshotFile {
         results.into_iter().try_for_each(|result| result.map(drop))
     }
 
-    /// Ends the use of the file. An error that may be transient also stops the store, which keeps the snapshots.
+    /// Stops using the snapshot file after an error. An error that may be transient also stops the store, so
+    /// that the snapshots are preserved.
     fn fail(&self, store: &Store, error: &io::Error) {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let is_full = matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge);
@@ -175,7 +178,8 @@ impl SnapshotFile {
     }
 
     async fn commit_locked(&self, store: &Store) -> io::Result<()> {
-        // A new header would make an earlier copy of the file look current. A damaged header is only rewritten.
+        // Check the header first, because writing a new one would make an outdated copy of the file look
+        // current. A damaged header is simply rewritten.
         if self.read_header().await.is_ok_and(|header| header[2] != self.commits.get()) {
             return Err(damage("another program has changed the snapshots' file"));
         }
@@ -233,7 +237,8 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Writes and stages a version. Its checksum is computed, and so is its digest if that is 0.
+    /// Writes a chunk's saved version, and stages it for the next commit. Its checksum is computed, and so is
+    /// its digest if that is 0.
     pub(super) async fn add(&self, store: &Store, mut version: Version, data: &[u8]) -> io::Result<()> {
         let slot = self.allocate(store).await?;
         if !is_zero(data) {
@@ -256,14 +261,14 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Reads a version. A damaged one is staged as lost, until a later read succeeds.
+    /// Reads a chunk's saved version. A damaged one is staged as lost, until a later read succeeds.
     pub(super) async fn load(&self, store: &Store, slot: usize, version: Version) -> io::Result<Buffer> {
         let lost =
             || damage(format!("the snapshot's chunk at offset {} is damaged", version.chunk * CHUNK_BYTES));
         if version.checksum == 0 {
             return if version.digest == UNKNOWN_DIGEST { Err(lost()) } else { Ok(Buffer::zeroed(CHUNK)) };
         }
-        // Twice: the fault may have been on the way from the disk.
+        // Read twice, because the fault may have occurred in transit from the disk.
         for _ in 0..2 {
             let mut buffer = match read(&*self.disk, slot_offset(slot), CHUNK).await {
                 Err(error) if is_unreadable(&error) || is_permanent(&error) => continue,
@@ -280,7 +285,8 @@ impl SnapshotFile {
                 return Ok(buffer);
             }
         }
-        // A disk that is away fails every read, and has lost nothing.
+        // Check that the disk works before marking the chunk as lost, because an absent disk fails every read
+        // without losing anything.
         store.verify_header().await?;
         self.set_digest(slot, version, UNKNOWN_DIGEST);
         Err(lost())
@@ -306,13 +312,13 @@ impl SnapshotFile {
         store.read(bytes.start, (bytes.end - bytes.start) as usize).await
     }
 
-    /// Saves the chunks that a snapshot still reads from the store, durably.
+    /// Durably saves the old contents of the chunks that a snapshot still reads from the store.
     pub(super) async fn save(&self, store: &Store, bytes: &Range<u64>, change: Change) -> io::Result<()> {
         let end = bytes.end.min(self.table.borrow().size_bytes());
         for part in split(chunks(&(bytes.start..end)), SAVE_CHUNKS_MAX) {
             let _lock = self.locks.lock(part.clone(), Mode::Exclusive).await;
             self.ensure_valid()?;
-            // Under the lock: the next writer must not rely on a version that is only staged.
+            // Fail under the lock, because the next writer must not rely on a version that is only staged.
             self.save_locked(store, part, change).await.inspect_err(|error| self.fail(store, error))?;
         }
         Ok(())
@@ -356,14 +362,15 @@ impl SnapshotFile {
         }
     }
 
-    /// Frees the versions that no snapshot reads. The changes that made them so must be durable.
+    /// Frees the saved chunk versions that no snapshot reads. The changes that made them unused must be
+    /// durable.
     pub(super) async fn reclaim(&self, store: &Store) -> io::Result<()> {
         let garbage = self.table.borrow_mut().take_garbage();
         for batch in garbage.chunks(RECLAIM_SLOTS_MAX) {
             for run in batch.chunk_by(|one, next| slot_offset(*one) + CHUNK_BYTES == slot_offset(*next)) {
                 let punch =
                     Operation::Punch { offset: slot_offset(run[0]), bytes: (run.len() * CHUNK) as u64 };
-                // Otherwise the space is reused by later versions.
+                // Ignore errors: if the space is not freed, later versions reuse it.
                 let _ = self.disk.run(punch).await;
             }
             batch.iter().for_each(|slot| self.table.borrow_mut().stage(*slot, Record::Free));
@@ -373,7 +380,8 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Verifies the versions of one page of records, and rewrites the page. Returns the bytes read; none after the last page.
+    /// Verifies the versions of one page of records, and rewrites the page. Returns the bytes read, or `None`
+    /// after the last page.
     pub(super) async fn scrub(&self, store: &Store, page: usize) -> io::Result<Option<u64>> {
         if page * PAGE_RECORDS >= self.table.borrow().records.len() {
             return Ok(None);
@@ -391,7 +399,7 @@ impl SnapshotFile {
     }
 }
 
-/// Of a chunk as it is stored.
+/// The digest of a chunk as it is stored.
 fn digest_of(chunk: &[u8]) -> u64 {
     let entry = |bytes: &[u8]| if is_zero(bytes) { Entry::UNWRITTEN } else { Entry::of(bytes) };
     Entry::digest(&chunk.chunks_exact(BLOCK).map(entry).collect::<Vec<_>>())

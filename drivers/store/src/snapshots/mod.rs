@@ -42,7 +42,7 @@ pub const UNKNOWN_DIGEST: u64 = u64::MAX;
 
 /// Where a replica's snapshot files are. A number is never used again after the store's header has named it.
 pub trait SnapshotDirectory {
-    /// An empty file with a durable name.
+    /// Creates an empty file whose name is durable.
     fn create(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>>;
     fn open(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>>;
     /// Frees the file's space, although it is still open. `failure` is given if snapshots are lost with it.
@@ -52,7 +52,7 @@ pub trait SnapshotDirectory {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotSpec {
     pub id: u128,
-    /// The store only keeps it.
+    /// An opaque index, which the store only persists.
     pub index: u64,
     pub size_bytes: u64,
 }
@@ -62,14 +62,14 @@ pub struct SnapshotInfo {
     pub spec: SnapshotSpec,
     pub is_complete: bool,
     pub is_damaged: bool,
-    /// A version that several snapshots read counts for one of them.
+    /// Size of the saved chunks. A version that several snapshots read counts for only one of them.
     pub saved_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     Write,
-    /// It leaves a chunk of zeros as it is.
+    /// Zeroing leaves a chunk of zeros unchanged.
     Zero,
 }
 
@@ -79,12 +79,13 @@ enum Origin {
     Received,
 }
 
-/// The locks are taken in the order of the fields.
+/// The state of a replica's durable snapshots. The locks are taken in the order of the fields.
 #[derive(Default)]
 pub(crate) struct Snapshots {
     directory: Option<Box<dyn SnapshotDirectory>>,
     file: RefCell<Option<Rc<SnapshotFile>>>,
-    /// Held while versions are freed: a snapshot with a new lowest serial would read them after a crash.
+    /// Held while saved chunk versions are freed, because after a crash a new snapshot with the lowest serial
+    /// would read them.
     reclaiming: Mutex<()>,
     /// Held while a snapshot is added or removed.
     listing: Mutex<()>,
@@ -135,7 +136,8 @@ impl Replica {
         }
     }
 
-    /// In the order of their serials. An id occurs twice while a damaged snapshot is received again.
+    /// The snapshots in the order of their serials. An id occurs twice while a damaged snapshot is received
+    /// again.
     pub fn snapshots(&self) -> Vec<SnapshotInfo> {
         // A store that has stopped accepts no write, so its snapshots stay valid.
         let has_stopped = self.store().ensure_usable().is_err();
@@ -146,7 +148,7 @@ impl Replica {
         table.points.values().map(|(_, point)| table.describe(*point)).collect()
     }
 
-    /// A complete snapshot.
+    /// Looks up a complete snapshot.
     pub fn find_snapshot(&self, id: u128) -> Option<DurableSnapshot> {
         let file = self.snapshot_file().filter(|file| !file.has_ended.get())?;
         let point = file
@@ -183,7 +185,8 @@ impl Replica {
     /// Completes the snapshot durably. It replaces an earlier one with its id.
     pub async fn finish_receive(&self, snapshot: &DurableSnapshot) -> io::Result<()> {
         let _reclaiming = self.durable.reclaiming.lock().await;
-        // The records of one commit become durable in any order.
+        // Commit the chunks before marking the snapshot complete, because the records of one commit become
+        // durable in any order.
         snapshot.file.commit(self.store()).await?;
         self.complete(snapshot).await?;
         self.retain_locked(&|_| true).await
@@ -208,7 +211,7 @@ impl Replica {
         }
         if !removed.is_empty() {
             removed.iter().for_each(|(slot, _)| file.table.borrow_mut().stage(*slot, Record::Free));
-            // Until then, writes save chunks for them.
+            // Until the commit, writes still save chunks for the dropped snapshots.
             file.commit(self.store()).await?;
             let _no_writes = self.writes.write().await;
             for (slot, point) in removed {
@@ -220,7 +223,7 @@ impl Replica {
         file.reclaim(self.store()).await
     }
 
-    /// One step of a scrub, from step 0 on. Returns the bytes read; none after the last step.
+    /// Runs one step of a scrub, starting at step 0. Returns the bytes read; `None` after the last step.
     pub async fn scrub_snapshots(&self, step: usize) -> io::Result<Option<u64>> {
         let Some(file) = self.usable_file().await? else { return Ok(None) };
         file.scrub(self.store(), step).await
@@ -247,7 +250,8 @@ impl Replica {
         Ok(file)
     }
 
-    /// Under the lock on the list. The snapshot exists only in memory until it is complete.
+    /// Starts a snapshot, which exists only in memory until it is complete. The caller holds the lock on the
+    /// list.
     async fn begin(&self, spec: SnapshotSpec, origin: Origin) -> io::Result<DurableSnapshot> {
         let (store, file) = (self.store(), self.ensure_file().await?);
         let slot = file.allocate(store).await?;
@@ -275,7 +279,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Before a change of the store. After a failure the store is not usable.
+    /// Saves the chunks that snapshots still need. Must be called before the store is changed. After a
+    /// failure the store is not usable.
     pub(crate) async fn save_for_snapshots(&self, bytes: &Range<u64>, change: Change) -> io::Result<()> {
         let Some(file) = self.snapshot_file() else { return Ok(()) };
         match file.save(self.store(), bytes, change).await.and_then(|()| file.ensure_valid()) {
@@ -291,7 +296,7 @@ impl Replica {
         }
     }
 
-    /// It overwrites the store's header, which needs no space.
+    /// Discards the snapshots by overwriting the store's header, which needs no space.
     async fn discard(&self, file: &SnapshotFile, failure: Option<String>) -> io::Result<()> {
         file.has_ended.set(true);
         let _discarding = self.durable.discarding.lock().await;

@@ -11,7 +11,7 @@ use crate::CHUNK_BYTES;
 pub(super) const RECORD_NUMBERS: usize = 5;
 pub(super) const SECTOR_RECORDS: usize = 12;
 pub(super) const PAGE_RECORDS: usize = 8 * SECTOR_RECORDS;
-/// Serials extend from here in both directions.
+/// The first serial. Later ones extend from it in both directions.
 const FIRST_SERIAL: u64 = 1 << 48;
 
 /// The earlier contents of one chunk.
@@ -19,16 +19,18 @@ const FIRST_SERIAL: u64 = 1 << 48;
 pub(super) struct Version {
     pub(super) chunk: u64,
     pub(super) serial: u64,
-    /// Of the data in its slot. 0: there is none.
+    /// Checksum of the data in this version's slot; 0 if there is none.
     pub(super) checksum: u64,
-    /// See [`Store::chunk_digests`](crate::Store::chunk_digests). [`UNKNOWN_DIGEST`]: the contents are lost.
+    /// The chunk's digest: see [`Store::chunk_digests`](crate::Store::chunk_digests). [`UNKNOWN_DIGEST`]
+    /// means that the contents are lost.
     pub(super) digest: u64,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Point {
     pub(super) spec: SnapshotSpec,
-    /// Even. Received chunks have this serial, and chunks saved before a write have the next one.
+    /// The snapshot's serial, which is even. Received chunks have this serial, and chunks saved before a
+    /// write have the next one.
     pub(super) serial: u64,
     pub(super) is_complete: bool,
     /// The store had no unverified block at this point, so one that appears in an unchanged chunk is damage.
@@ -71,14 +73,14 @@ impl Record {
 }
 
 pub(super) struct Table {
-    /// By slot, as the next commit writes them.
+    /// Records by slot, as the next commit will write them.
     pub(super) records: Vec<Record>,
     pub(super) changed_pages: BTreeSet<usize>,
     /// Slots whose records are durably free.
     pub(super) free: BTreeSet<usize>,
     /// The snapshots and their slots, by serial.
     pub(super) points: BTreeMap<u64, (usize, Point)>,
-    /// Contains the serials of all records. Both ends are even.
+    /// Range that contains the serials of all records. Both ends are even.
     pub(super) serials: Range<u64>,
     /// Slots by chunk and serial.
     versions: BTreeMap<(u64, u64), usize>,
@@ -109,13 +111,13 @@ impl Table {
         self.activate(self.records.len() - 1, record);
     }
 
-    /// Changes what the next commit writes, and not what readers and writers find.
+    /// Stages a record for the next commit, without making it visible to readers and writers.
     pub(super) fn stage(&mut self, slot: usize, record: Record) {
         self.records[slot] = record;
         self.changed_pages.insert(slot / PAGE_RECORDS);
     }
 
-    /// Lets readers and writers find a record.
+    /// Makes a record visible to readers and writers.
     pub(super) fn activate(&mut self, slot: usize, record: Record) {
         let serial = match record {
             Record::Free => {
@@ -146,7 +148,7 @@ impl Table {
         if let Some(Record::Version(version)) = self.records.get(slot) { Some(*version) } else { None }
     }
 
-    /// The version that the snapshot with this serial reads, and its slot. None: it reads the store.
+    /// The version that the snapshot with this serial reads, and its slot. `None` if it reads the store.
     pub(super) fn find(&self, chunk: u64, serial: u64) -> Option<(usize, Version)> {
         let slot = *self.versions.range((chunk, serial)..(chunk + 1, 0)).next()?.1;
         Some((slot, self.version_in(slot)?))
@@ -156,7 +158,7 @@ impl Table {
         self.points.last_key_value().map(|(_, (_, point))| *point)
     }
 
-    /// No snapshot has a byte from this offset on.
+    /// The size of the largest snapshot. No snapshot has a byte from this offset on.
     pub(super) fn size_bytes(&self) -> u64 {
         self.points.values().map(|(_, point)| point.spec.size_bytes).max().unwrap_or(0)
     }

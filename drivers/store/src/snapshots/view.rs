@@ -13,7 +13,8 @@ use twox_hash::XxHash3_64;
 use super::{SnapshotSpec, UNKNOWN_DIGEST, file::SnapshotFile, table::Version};
 use crate::{Buffer, CHUNK_BYTES, REGION_SEGMENTS, Store, locks::Mode, replica::chunks, store::split};
 
-/// Every method takes the replica's store, and fails once the snapshot has been removed.
+/// A handle to a durable snapshot. Every method takes the replica's store, and fails once the snapshot has
+/// been removed.
 pub struct DurableSnapshot {
     pub spec: SnapshotSpec,
     pub(super) file: Rc<SnapshotFile>,
@@ -21,7 +22,8 @@ pub struct DurableSnapshot {
 }
 
 impl DurableSnapshot {
-    /// The last step of a query: chunks are not saved for a snapshot that has been removed.
+    /// Fails if the snapshot has been removed. This must be the last step of a query, because no chunks are
+    /// saved for a removed snapshot.
     fn ensure_exists(&self) -> io::Result<()> {
         self.file.ensure_valid()?;
         let exists = self.file.table.borrow().points.contains_key(&self.serial);
@@ -57,7 +59,7 @@ impl DurableSnapshot {
 
     /// [`Store::chunk_digests`] at the snapshot's instant.
     pub async fn chunk_digests(&self, store: &Store, chunks: Range<u64>) -> io::Result<Vec<u64>> {
-        // The store is queried first: a write that overtakes the query has saved the digest.
+        // Query the store first, because a write that overtakes the query will have saved the old digest.
         let mut digests = store.chunk_digests(chunks.clone()).await?;
         for (chunk, digest) in chunks.zip(&mut digests) {
             if chunk >= self.spec.size_bytes.div_ceil(CHUNK_BYTES) {
@@ -69,13 +71,14 @@ impl DurableSnapshot {
         self.ensure_exists().map(|()| digests)
     }
 
-    /// 0 stands for zeros. These digests are not comparable with those of a transient [`Snapshot`](crate::Snapshot).
+    /// Returns the digests of a region's segments, with 0 for zeros. They are not comparable with those of a
+    /// transient [`Snapshot`](crate::Snapshot).
     pub async fn segment_digests(&self, store: &Store, region: u64) -> io::Result<Vec<u64>> {
         let count = store.header().region_bytes.div_ceil(CHUNK_BYTES);
         let first = region.saturating_mul(count);
         let mut digests = self.chunk_digests(store, first..first.saturating_add(count)).await?;
         for digest in digests.iter_mut().filter(|digest| **digest == UNKNOWN_DIGEST) {
-            // It matches nothing, so the segment is read.
+            // A random digest matches nothing, so the segment is read.
             *digest = RandomState::new().hash_one(region);
         }
         Ok(digests.chunks((count as usize).div_ceil(REGION_SEGMENTS)).map(combine).collect())

@@ -11,8 +11,8 @@ use crate::{
 /// The number of segments in a region. A segment is the unit in which backups read and store a volume.
 pub const REGION_SEGMENTS: usize = 4;
 
-/// Enters the digests of blocks that may be read from an image. Unwritten blocks are zeros in a flattened replica of the same
-/// volume, so the two must not compare as equal.
+/// Constant mixed into the digests of blocks that may be read from an image. Unwritten blocks are zeros in a
+/// flattened replica of the same volume, so the two must not compare as equal.
 const FROM_IMAGE: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Where the bytes of an extent come from.
@@ -32,7 +32,7 @@ pub struct Extent {
     pub source: Source,
 }
 
-/// From the [`Store::entries`] of a chunk.
+/// Computes a chunk's digest from its [`Store::entries`].
 fn chunk_digest(numbers: &[u64]) -> u64 {
     let mut entries = [Entry::UNWRITTEN; (CHUNK_BYTES / BLOCK_BYTES) as usize];
     for (entry, found) in entries.iter_mut().zip(numbers.iter().copied().map(Entry)) {
@@ -77,8 +77,9 @@ impl Store {
         Ok(extents)
     }
 
-    /// A number that two replicas of one volume share only if they should have the same contents in the region. Damage does not
-    /// change it. It is 0 for a region beyond the image that was never written, or is beyond the end.
+    /// A digest that two replicas of one volume share only if they should have the same contents in the
+    /// region. Damage does not change it. It is 0 for a region beyond the image that was never written, or is
+    /// beyond the end.
     pub async fn region_digest(&self, index: u64) -> io::Result<u64> {
         Ok(self.digest_of_entries(index).await? ^ self.image_salt(index * self.header().region_blocks()))
     }
@@ -102,7 +103,7 @@ impl Store {
         Ok(if is_lost { self.summary(index) } else { Summary::of(&entries) }.checksum())
     }
 
-    /// The same for each part of `part_bytes` of a region.
+    /// Like `region_digest`, for each part of `part_bytes` of a region.
     pub async fn digests(&self, index: u64, part_bytes: u64) -> io::Result<Vec<u64>> {
         self.ensure_usable()?;
         let (blocks, part_blocks) = (self.header().region_blocks(), part_bytes / BLOCK_BYTES);
@@ -117,8 +118,8 @@ impl Store {
         Ok((0..).zip(region.entries.borrow().chunks(part_blocks as usize)).map(digest).collect())
     }
 
-    /// A number for each chunk, which replicas of one volume share only for equal contents, or [`UNKNOWN_DIGEST`]. It is 0 for
-    /// a chunk that is known to be zero, or is beyond the end.
+    /// A digest for each chunk, which replicas of one volume share only for equal contents, or
+    /// [`UNKNOWN_DIGEST`]. It is 0 for a chunk that is known to be zero, or is beyond the end.
     pub async fn chunk_digests(&self, chunks: Range<u64>) -> io::Result<Vec<u64>> {
         const BLOCKS: u64 = CHUNK_BYTES / BLOCK_BYTES;
         self.ensure_usable()?;

@@ -19,7 +19,8 @@ impl Store {
     pub async fn read(&self, offset: u64, bytes: usize) -> io::Result<Buffer> {
         let blocks = self.blocks(&(offset..offset.saturating_add(bytes as u64)))?;
         let _lock = self.block_locks.lock(blocks.clone(), Mode::Shared).await;
-        // The previous holder may have failed to store an acceptance, so that a witness can still replace the block.
+        // Check after locking: the lock's previous holder may have failed to store that it accepted an
+        // unverified block, so a witness could still replace that block.
         self.ensure_usable()?;
         let mut parts = Vec::new();
         for part in self.by_region(blocks) {
@@ -34,7 +35,7 @@ impl Store {
         })
     }
 
-    /// Locked blocks of one region.
+    /// Reads locked blocks of one region.
     async fn read_blocks(&self, blocks: Range<u64>) -> io::Result<Buffer> {
         let region = self.region_of(blocks.start).await?;
         let (mut buffer, bad) = self.read_verified(&region, &blocks).await?;
@@ -57,7 +58,8 @@ impl Store {
         Ok(buffer)
     }
 
-    /// Reads locked blocks of one region as they are stored. Returns the damaged ones too, and records them durably.
+    /// Reads locked blocks of one region as they are stored. Also returns which are damaged, and records that
+    /// durably.
     pub(super) async fn read_verified(
         &self,
         region: &Region,
@@ -73,7 +75,7 @@ impl Store {
             let mut is_intact =
                 if entry.is_data() { Entry::of(bytes) == entry.intact() } else { !entry.is_damaged() };
             if !is_intact && !entry.is_damaged() {
-                // The fault may have been on the way from the disk.
+                // Read again, because the fault may have occurred in transit from the disk.
                 bytes.copy_from_slice(&self.read_stored(self.position(block), BLOCK).await?.buffer);
                 is_intact = Entry::of(bytes) == entry.intact();
             }
@@ -90,7 +92,8 @@ impl Store {
         Ok((buffer, bad))
     }
 
-    /// A damaged block that is written only in part stays damaged. After a failure, the range has old or new contents.
+    /// Writes data. A damaged block that is written only in part stays damaged. After a failure, the range
+    /// has old or new contents.
     pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
         let bytes = offset..offset.saturating_add(data.len() as u64);
         let blocks = self.blocks(&bytes)?;
@@ -110,7 +113,8 @@ impl Store {
         Ok(())
     }
 
-    /// Completes the first and the last block of a write with their present contents. Returns those too that are damaged.
+    /// Pads the first and last block of a write with their current contents. Also returns which of those
+    /// blocks are damaged.
     async fn pad(&self, bytes: &Range<u64>, data: &[u8]) -> io::Result<(Buffer, Vec<u64>)> {
         let blocks = self.blocks(bytes)?;
         let (mut padded, mut lost) = (Buffer::zeroed(bytes_of(&blocks)), Vec::new());
@@ -165,7 +169,7 @@ impl Store {
         if self.settles_durably.get() && before.iter().any(|entry| entry.is_unverified()) {
             return self.flush_settled().await;
         }
-        // Recovery would keep the old entry of a damaged block.
+        // Flush now, because crash recovery would keep the old entry of a damaged block.
         if before.into_iter().any(Entry::is_damaged) {
             return self.flush().await;
         }
@@ -184,7 +188,7 @@ impl Store {
         if self.is_in_image(block) { Entry::ZERO } else { Entry::UNWRITTEN }
     }
 
-    /// A full disk may have taken a part of the write.
+    /// Repairs the entries after a failed write, part of which a full disk may have accepted.
     async fn after_failed_write(&self, writer: &Writer<'_>, region: &Region, blocks: Range<u64>) {
         for part in split(blocks, SCAN_BLOCKS) {
             let mut entries = region.get(&part);
@@ -196,7 +200,7 @@ impl Store {
         }
     }
 
-    /// The range reads as zeros afterwards, and its whole blocks take no space.
+    /// Zeroes a range, and frees the space of its whole blocks.
     pub async fn zero(&self, bytes: Range<u64>) -> io::Result<()> {
         self.blocks(&bytes)?;
         let start = bytes.start.next_multiple_of(BLOCK_BYTES).min(bytes.end);

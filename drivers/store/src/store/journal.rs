@@ -10,7 +10,8 @@ use super::Store;
 use crate::layout::Entry;
 
 const HEADER_BYTES: u64 = 8;
-/// Each file starts at a random generation. A journal that is further behind is that of another file.
+/// Maximum number of generations by which a journal may lag its file. Each file starts at a random
+/// generation, so a journal that is further behind belongs to another file.
 const GENERATION_LAG_MAX: u64 = 1 << 32;
 
 pub(super) struct Journal {
@@ -24,14 +25,15 @@ impl Journal {
         self.file.write_all_at(&vec![1; (blocks.end - blocks.start) as usize], HEADER_BYTES + blocks.start)
     }
 
-    /// All entries are durable. A record that remains is harmless: its block never becomes the image's again.
+    /// Clears the journal once all entries are durable. A record that remains is harmless, because its block
+    /// never reads from the image again.
     pub(super) fn clear(&self) {
         if !self.is_empty.get() {
             self.is_empty.set(self.file.set_len(HEADER_BYTES).is_ok());
         }
     }
 
-    /// After a failed sync, the file may lack the blocks that are listed.
+    /// Discards the journal after a failed sync, because the file may lack the blocks that it lists.
     pub(super) fn discard(&self) {
         // Nothing else can be done about a failure, and the head resends these writes.
         let _ = self.file.set_len(0);
@@ -55,7 +57,8 @@ impl Store {
         Ok(())
     }
 
-    /// [`Self::open`] has synced the data. The recovery of a region computes the checksums of all blocks that are not the image's.
+    /// Replays the journal. [`Self::open`] has synced the data. The recovery of a region computes the
+    /// checksums of all blocks that do not read from the image.
     async fn apply_journal(&self, file: &File, journal_blocks: u64) -> io::Result<()> {
         let (header, dirty) = (self.header(), self.unrecovered.borrow().clone());
         for region in dirty {

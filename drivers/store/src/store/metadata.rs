@@ -16,7 +16,8 @@ impl Store {
         self.repaired_blocks.set(self.repaired_blocks.get() + pages as u64);
     }
 
-    /// The regions of a bad sector are set dirty, so recovery compares their entries with their data, as after a crash.
+    /// Loads the region table. The regions of a bad sector are marked dirty, so recovery compares their
+    /// entries with their data, as after a crash.
     pub(super) async fn load_table(&self) -> io::Result<()> {
         let (header, mut table, mut bad) = (self.header(), Vec::new(), BTreeSet::new());
         let stored = self.read_stored(table_offset(0), header.table_pages() * BLOCK).await?;
@@ -40,8 +41,8 @@ impl Store {
         self.sync().await
     }
 
-    /// Rewrites a damaged header. Fails for good if another program has replaced the contents of the file, for example with an
-    /// earlier copy.
+    /// Rewrites a damaged header. Fails permanently if another program has replaced the file's contents, for
+    /// example with an earlier copy.
     pub async fn verify_header(&self) -> io::Result<()> {
         let _metadata = self.metadata.lock().await;
         self.verify_header_locked().await
@@ -76,7 +77,8 @@ impl Store {
         Ok(())
     }
 
-    /// The entries of a dirty region are rewritten anyway when it is cleaned.
+    /// Verifies and repairs a clean region's stored entries. A dirty region is skipped, because its entries
+    /// are rewritten when it is cleaned.
     pub(super) async fn scrub_entries(&self, region: &Region) -> io::Result<()> {
         let _metadata = self.metadata.lock().await;
         if self.summary(region.index).is_dirty() || region.stored.get() == Stored::Lost {
@@ -94,7 +96,8 @@ impl Store {
         Ok(())
     }
 
-    /// The entries of a clean region, computed from its data. None: no attempt matches the checksum in the table.
+    /// The entries of a clean region, computed from its data. `None` if no attempt matches the checksum in
+    /// the table.
     ///
     /// Where a clone's file has zeros, only the damaged entries say whether a block is zero or the image's.
     pub(super) async fn rebuild_entries(

@@ -48,7 +48,8 @@ use crate::{
     locks::Locks,
 };
 
-/// Pages of entries that a checkpoint writes, each for 2 MiB of the volume. Flushes wait for them.
+/// Maximum number of entry pages that a checkpoint writes, each covering 2 MiB of the volume. Flushes wait
+/// for them.
 const CHECKPOINT_PAGES_MAX: usize = 32;
 
 /// One open file.
@@ -56,31 +57,33 @@ pub struct Store {
     disk: Rc<dyn Disk>,
     image: Option<Rc<dyn Disk>>,
     cipher: Option<Rc<Cipher>>,
-    /// As it is on the disk.
+    /// The header as it is on disk.
     header: Cell<Header>,
-    /// Whole pages. A summary is set before it is written, so it must be true by then.
+    /// The region table, in whole pages. A summary is set here before it is written to disk, so it must be
+    /// true by then.
     table: RefCell<Vec<Summary>>,
     /// All dirty regions that have been recovered, and some clean ones.
     regions: RefCell<BTreeMap<u64, Rc<Region>>>,
     /// Regions that were dirty when the file was opened, and have not been loaded since.
     unrecovered: RefCell<BTreeSet<u64>>,
-    /// What the waiting writers of each region need to be set dirty.
+    /// For each region, the parts that waiting writers need to be marked dirty.
     wanted: RefCell<BTreeMap<u64, Summary>>,
-    /// Syncs that have set something dirty since the last tick.
+    /// Number of syncs that have marked something dirty since the last tick.
     markings: Cell<u32>,
     /// Pages of entries that the next flush must write, by region and page.
     urgent: RefCell<BTreeSet<(u64, usize)>>,
     journal: Option<Journal>,
     /// The header had a record of witnesses when the file was opened.
     had_witnesses: bool,
-    /// The header has such a record, or is about to.
+    /// Whether changes to unverified blocks must be durable, because the header has a witness record, or is
+    /// about to.
     settles_durably: Cell<bool>,
-    /// Held while that record is changed.
+    /// Held while the record of witnesses is changed.
     recording: Mutex<()>,
     /// How many blocks of a region are known to be damaged.
     damaged: RefCell<BTreeMap<u64, u64>>,
     repaired_blocks: Cell<u64>,
-    /// For the next write of the header.
+    /// The value for the next write of the header.
     pub(crate) snapshot_commits: Cell<u64>,
     block_locks: Locks,
     region_locks: Locks,
@@ -114,7 +117,7 @@ impl Store {
         image: Option<Rc<dyn Disk>>,
         cipher: Option<Rc<Cipher>>,
     ) -> io::Result<Self> {
-        // The previous process may have ended between a write and its sync.
+        // Sync first, because the previous process may have ended between a write and its sync.
         disk.run(Operation::Sync).await?;
         let header = Header::decode(&read(&*disk, 0, BLOCK).await?)?;
         header.validate()?;
@@ -220,7 +223,7 @@ impl Store {
 
     async fn flush_locked(&self) -> io::Result<()> {
         let (changes, urgent) = (self.changes.get(), self.urgent.take());
-        // Copied before the sync: an entry must not become durable before its block.
+        // Copy the entries before the sync, because an entry must not become durable before its block.
         let pages: Vec<_> = urgent.iter().map(|(region, page)| self.encode_page(*region, *page)).collect();
         self.sync().await?;
         if !pages.is_empty() {
@@ -270,7 +273,8 @@ impl Store {
     pub async fn checkpoint(&self) -> io::Result<u64> {
         self.flush().await?;
         let _metadata = self.metadata.lock().await;
-        // The header's sync covers them. Recovery does not need them, so a failure is harmless.
+        // The header's sync also covers these entry pages. Recovery does not need them, so a failure is
+        // harmless.
         let _ = self.write_all(self.take_changed_pages()).await;
         self.write_header(self.header()).await.map(|()| self.header().generation)
     }

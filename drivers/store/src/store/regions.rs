@@ -14,30 +14,34 @@ use crate::{
     locks::Mode,
 };
 
-/// Regions whose entries are in memory: 32 GiB of a volume, in 64 MiB.
+/// Maximum number of regions whose entries are in memory: 64 MiB for 32 GiB of a volume.
 const CACHED_MAX: usize = 2048;
-/// Dirty regions: at most 24 GiB are read again after a crash. Random writes to more than that cost extra syncs.
+/// Maximum number of dirty regions, so that at most 24 GiB are reread after a crash. Random writes to more
+/// than that cost extra syncs.
 const DIRTY_MAX: usize = 1536;
-/// A region is cleaned after so many ticks without a write, and leaves memory after so many without any use.
+/// A region is cleaned after this many ticks without a write, and leaves memory after this many without any
+/// use.
 const QUIET_TICKS: u64 = 10;
-/// A region is also cleaned while it is being written to: a partly dirty one after [`QUIET_TICKS`], and otherwise after these.
+/// A region is also cleaned while it is being written to: a partly dirty one after [`QUIET_TICKS`], and any
+/// other after this many ticks.
 const DIRTY_TICKS_MAX: u64 = 60;
-/// So many of those are cleaned in one tick, because their writers wait.
+/// Maximum number of regions that are cleaned in one tick while they are being written to, because their
+/// writers must wait.
 const RENEWED_MAX: usize = 32;
-/// After so many syncs within one tick, whole regions are set dirty.
+/// After this many syncs within one tick, entire regions are marked dirty.
 const PART_MARKINGS_MAX: u32 = 16;
-/// A region that stays wholly dirty is verified once in so many ticks.
+/// Interval in ticks at which a region that stays wholly dirty is verified.
 const VERIFY_TICKS: u64 = 600;
-/// Blocks that are read at one time to compute their checksums.
+/// Number of blocks that are read at one time to compute their checksums.
 pub(super) const SCAN_BLOCKS: u64 = 256;
 
 /// The state of a clean region's entries on the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stored {
     Intact,
-    /// They are damaged, and were computed again from the data.
+    /// The entries are damaged, and were recomputed from the data.
     Recomputed,
-    /// They are damaged, and the data does not yield them.
+    /// The entries are damaged, and cannot be recomputed from the data.
     Lost,
 }
 
@@ -48,12 +52,12 @@ pub(super) struct Region {
     /// Which pages of the entries have changed since they were written.
     pub(super) changed_pages: RefCell<Vec<bool>>,
     pub(super) stored: Cell<Stored>,
-    /// What is durably dirty, and so may be changed.
+    /// The parts that are durably marked dirty, and so may be changed.
     marked: Cell<Summary>,
     dirty_since: Cell<u64>,
     /// The dirty parts that have been verified since it was last clean.
     verified: Cell<Summary>,
-    /// When all of it was last verified.
+    /// When the entire region was last verified.
     verified_at: Cell<Option<u64>>,
     writers: Cell<u32>,
     used_at: Cell<u64>,
@@ -210,7 +214,8 @@ impl Store {
         if let Some(entries) = self.rebuild_entries(index, &entries).await? {
             return Ok((entries, Stored::Recomputed));
         }
-        // The entries stay on the disk until the region is written to: the next attempt may read them correctly.
+        // Leave the stored entries on disk until the region is written to, because a later attempt may read
+        // them correctly.
         if !summary.has_damage() {
             let _metadata = self.metadata.lock().await;
             self.set_summary(index, summary.with_damage());
@@ -238,7 +243,8 @@ impl Store {
         Ok(())
     }
 
-    /// The other parts keep their checksums, so damage in them is still found.
+    /// Recomputes the entries of the dirty parts. The other parts keep their checksums, so damage in them is
+    /// still found.
     async fn recompute_parts(&self, index: u64, entries: &mut [Entry]) -> io::Result<()> {
         let first = self.blocks_of(index).start;
         let at = |block: u64| (block - first) as usize;
@@ -254,7 +260,8 @@ impl Store {
         start..(start + count).min(blocks.end)
     }
 
-    /// Makes entries agree with what their blocks contain, after writes whose outcome is unknown. Unverified ones stay so.
+    /// Recomputes entries from their blocks' contents, after writes whose outcome is unknown. Unverified
+    /// entries stay unverified.
     pub(super) async fn recompute(&self, first_block: u64, entries: &mut [Entry]) -> io::Result<()> {
         let stored = self.read_stored(self.position(first_block), entries.len() * BLOCK).await?;
         for (at, (entry, bytes)) in entries.iter_mut().zip(stored.buffer.chunks_exact(BLOCK)).enumerate() {
@@ -313,7 +320,7 @@ impl Store {
             want();
             let _metadata = self.metadata.lock().await;
             if !region.marked.get().covers(needed) {
-                // A batch that failed has taken it out.
+                // Register again, because a failed batch removes the region from the wanted set.
                 want();
                 self.mark_wanted().await?;
             }
@@ -321,7 +328,7 @@ impl Store {
         Ok(writer)
     }
 
-    /// One sync serves all writers that wait.
+    /// Marks the wanted parts dirty. One sync serves all waiting writers.
     async fn mark_wanted(&self) -> io::Result<()> {
         let mut dirty = self.idle_dirty_regions();
         if dirty.len() >= DIRTY_MAX {
@@ -331,7 +338,7 @@ impl Store {
         }
         let needed = self.wanted.take();
         let wanted: Vec<Rc<Region>> = needed.keys().filter_map(|it| self.cached(*it)).collect();
-        // Recovery trusts the stored entries of a dirty region.
+        // Repair damaged entries on disk first, because recovery trusts the stored entries of a dirty region.
         let broken: Vec<_> = wanted.iter().filter(|it| it.stored.get() != Stored::Intact).cloned().collect();
         if !broken.is_empty() {
             self.write_entries(&broken).await?;
@@ -370,7 +377,7 @@ impl Store {
         self.regions.borrow().values().filter(is_idle).cloned().collect()
     }
 
-    /// The regions have no writers. New ones wait for the lock on the metadata.
+    /// Cleans regions that have no writers. New writers wait for the lock on the metadata.
     async fn clean_locked(&self, regions: Vec<Rc<Region>>) -> io::Result<()> {
         if regions.is_empty() {
             return Ok(());
@@ -421,7 +428,7 @@ impl Store {
                 self.verify(&region, self.blocks_of_part(region.index, part)).await?;
             }
         }
-        // A region that a stream of writes has passed through is cleaned before this.
+        // Skip regions that sequential writes only passed through, because they are cleaned soon anyway.
         whole.retain(|region| region.dirty_since.get() + QUIET_TICKS < region.written_at.get());
         whole.retain(|region| region.verified_at.get().is_none_or(|at| at + VERIFY_TICKS <= now));
         let Some(region) = whole.into_iter().min_by_key(|region| region.verified_at.get()) else {
@@ -434,7 +441,8 @@ impl Store {
         Ok(())
     }
 
-    /// Recovers up to so many of the regions that were dirty when the file was opened. Returns how many are left.
+    /// Recovers up to `regions_max` of the regions that were dirty when the file was opened. Returns how many
+    /// are left.
     pub async fn recover(&self, regions_max: usize) -> io::Result<usize> {
         let regions: Vec<u64> = self.unrecovered.borrow().iter().take(regions_max).copied().collect();
         for region in regions {
@@ -449,7 +457,8 @@ impl Store {
         self.clean_locked(self.idle_dirty_regions()).await
     }
 
-    /// The same, but fails if a region is in use. The next process then finds no write of this one unverified.
+    /// Like `clean`, but fails if a region is in use. After a success, the next process finds none of this
+    /// one's writes unverified.
     pub async fn clean_all(&self) -> io::Result<()> {
         let _metadata = self.metadata.lock().await;
         if self.regions.borrow().values().any(|region| region.writers.get() > 0) {
@@ -461,6 +470,6 @@ impl Store {
 
 pub(super) struct Pages {
     pub(super) buffer: crate::Buffer,
-    /// The numbers of pages in the buffer. These are zero.
+    /// Indexes of the unreadable pages in the buffer, which are zeroed.
     pub(super) unreadable: Vec<usize>,
 }

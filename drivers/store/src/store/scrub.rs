@@ -83,8 +83,9 @@ impl Store {
         self.checksum(offset).await.is_ok_and(|checksum| checksum == Entry::of(&stored).0)
     }
 
-    /// For a block that a resync cannot copy, because it is damaged at the source. If this replica has the block with that
-    /// checksum, it keeps it. Otherwise its block is outdated and counts as damaged, so it is never read.
+    /// Handles a block that a resync cannot copy because it is damaged at the source. If this replica has the
+    /// block with that checksum, it keeps it. Otherwise its block is outdated and counts as damaged, so it is
+    /// never read.
     pub async fn expect(&self, offset: u64, checksum: u64) -> io::Result<()> {
         let (block, expected) = (self.block_at(offset)?, Entry(checksum));
         let _lock = self.block_locks.lock(block.clone(), Mode::Exclusive).await;

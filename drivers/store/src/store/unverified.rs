@@ -11,10 +11,12 @@ use crate::{
     locks::Mode,
 };
 
-/// The offsets of the unverified blocks of one replica that a witness has in another, verified version.
+/// Returns the offsets of this replica's unverified blocks for which a witness (another replica) has
+/// different, verified contents.
 ///
-/// `own` and `witness` are the [`Store::entries`] from `offset` on. The witness must hold every flushed write to these blocks. A
-/// block that it confirms counts as verified in `own` afterwards, so that a later witness cannot contradict it.
+/// `own` and `witness` are the [`Store::entries`] from `offset` on. The witness must hold every flushed write
+/// to these blocks. A block that it confirms counts as verified in `own` afterwards, so that a later witness
+/// cannot contradict it.
 pub fn contradicted(offset: u64, own: &mut [u64], witness: &[u64]) -> Vec<u64> {
     let mut offsets = Vec::new();
     for ((own, witness), offset) in own.iter_mut().zip(witness).zip((offset..).step_by(BLOCK)) {
@@ -70,13 +72,14 @@ impl Store {
         Ok(entries)
     }
 
-    /// Overwrites one block durably, if it is still unverified. So it cannot undo a write that has overtaken it.
+    /// Overwrites one block durably, but only if it is still unverified, so that it cannot undo a newer
+    /// write.
     pub async fn replace(&self, offset: u64, data: Buffer) -> io::Result<()> {
         if data.len() != BLOCK || !offset.is_multiple_of(BLOCK_BYTES) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "only a whole block can be replaced"));
         }
         let block = self.blocks(&(offset..offset.saturating_add(BLOCK_BYTES)))?;
-        // Held through the flush: nobody reads a version that a power cut could take back.
+        // Hold the lock through the flush, so that nothing reads a version that a power cut could undo.
         let _lock = self.block_locks.lock(block.clone(), Mode::Exclusive).await;
         if !self.region_of(block.start).await?.has_unverified(&block) {
             return Ok(());
@@ -85,8 +88,8 @@ impl Store {
         self.flush().await
     }
 
-    /// The unverified blocks that the range touches count as written from now on. A crash may make them unverified again,
-    /// unless [witnesses are recorded](Self::record_witnesses).
+    /// Accepts the unverified blocks in the range, which count as written from now on. A crash may make them
+    /// unverified again, unless [witnesses are recorded](Self::record_witnesses).
     pub async fn accept(&self, bytes: Range<u64>) -> io::Result<()> {
         let blocks = self.blocks(&(bytes.start..bytes.end.min(self.header().size_bytes)))?;
         for part in self.by_region(blocks) {

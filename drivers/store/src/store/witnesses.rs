@@ -11,8 +11,8 @@ use super::Store;
 use crate::layout::{Entry, Header, NO_WITNESSES, WitnessRecord};
 
 impl Store {
-    /// Stores who may decide about the blocks that are unverified now, unless there is no such block. This recovers all dirty
-    /// regions. [`NO_WITNESSES`] removes the record.
+    /// Records which replicas (witnesses) may decide about the currently unverified blocks, if there are any.
+    /// This recovers all dirty regions. [`NO_WITNESSES`] removes the record.
     pub async fn record_witnesses(&self, witnesses: WitnessRecord) -> io::Result<()> {
         let _recording = self.recording.lock().await;
         if witnesses == self.header().witnesses {
@@ -35,10 +35,11 @@ impl Store {
         Ok(())
     }
 
-    /// Under the lock on the metadata. The regions may have writers.
+    /// Writes the entries of the dirty regions, which may have writers. The caller holds the lock on the
+    /// metadata.
     async fn write_dirty_entries(&self) -> io::Result<()> {
         let header = self.header();
-        // Copied before the flush: an entry must not become durable before its block.
+        // Copy the entries before the flush, because an entry must not become durable before its block.
         let writes: Vec<_> = self
             .regions
             .borrow()
@@ -51,10 +52,11 @@ impl Store {
         self.sync().await
     }
 
-    /// After unverified blocks have been written or accepted. The caller still holds their lock.
+    /// Called after unverified blocks have been written or accepted. The caller still holds their lock.
     pub(super) async fn flush_settled(&self) -> io::Result<()> {
         let flushed = self.flush().await;
-        // A read would otherwise return a block that a witness can still replace after a crash.
+        // Stop the store on failure, or a read could return a block that a witness can still replace after a
+        // crash.
         flushed.map_err(|error| self.fail(format!("checksums cannot be stored: {error}")))
     }
 
@@ -73,7 +75,8 @@ impl Store {
         if !has_settled {
             return Ok(());
         }
-        // A later write of the old contents would match the stored entry again. The blocks were synced when the file was opened.
+        // Store the new entries now, or a later write of the old contents would match the stored entry again.
+        // The blocks were synced when the file was opened.
         self.write_at(self.header().entries_offset(region), Entry::encode(entries)).await?;
         self.sync().await
     }

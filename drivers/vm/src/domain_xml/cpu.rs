@@ -34,11 +34,11 @@ pub(super) fn model(xml: &mut Xml, order: &EnsureVm, accelerator: Accelerator) -
     })
 }
 
-/// Gives an emulated guest 8 KiB more than libvirt would, which rounds sizes.
+/// Gives an emulated guest 8 KiB of extra memory, which libvirt would round away.
 ///
-/// Before version 9.0, QEMU's emulation misses writes during a migration, unless the size of the memory is no multiple of
-/// 256 KiB. The guest would continue with outdated pages. The price is a pause at the start of a migration, which grows with
-/// the memory.
+/// Before version 9.0, QEMU's emulation misses writes during a migration if the memory size is a multiple of
+/// 256 KiB, and the guest would continue with outdated pages. The price is a pause at the start of a
+/// migration, which grows with the memory.
 pub(super) fn odd_memory(xml: &mut Xml, order: &EnsureVm) -> io::Result<()> {
     let size = format!("{}k", (order.resources.memory_mib << 10) + 8);
     let backend = format!("memory-backend-ram,id=odd,size={size}");

@@ -69,7 +69,7 @@ pub(super) fn target_element(xml: &mut Xml, target: &str) -> io::Result<()> {
     leaf(xml, "target", &[("dev", target), ("bus", if target.starts_with("sd") { "sata" } else { "virtio" })])
 }
 
-/// Only virtio can pass the MTU to the guest.
+/// Writes a NIC's model and MTU. Only virtio can pass the MTU to the guest.
 pub(super) fn nic(xml: &mut Xml, model: NicModel, mtu: Option<u32>) -> io::Result<()> {
     match model {
         NicModel::Virtio => {
@@ -100,7 +100,7 @@ fn cd_drive(xml: &mut Xml, cd: Option<&Path>) -> io::Result<()> {
     node(xml, "disk", &[("type", "file"), ("device", "cdrom")], |xml| {
         leaf(xml, "driver", &[("name", "qemu"), ("type", "raw")])?;
         if let Some(file) = cd {
-            // Other VMs read the same file: it stays root's.
+            // Other VMs read the same file, so it must stay owned by root.
             node(xml, "source", &[("file", &path_text(file))], |xml| {
                 leaf(xml, "seclabel", &[("model", "dac"), ("relabel", "no")])
             })?;

@@ -6,10 +6,11 @@ use scp_model::{hardware::Clock, op::EnsureVm, processor::GuestCpu};
 
 use super::{Xml, leaf, node};
 
-/// Those that work on Intel and AMD, and do not prevent live migration.
+/// The features that work on both Intel and AMD, and do not prevent live migration.
 const FEATURES: [&str; 8] = ["relaxed", "vapic", "vpindex", "runtime", "synic", "stimer", "tlbflush", "ipi"];
 
-/// A local clock marks a Windows guest. One that release 0.3 started must arrive from a migration as it was.
+/// Whether the guest gets Hyper-V enlightenments. A local-time clock marks a Windows guest. A guest that
+/// release 0.3 started must stay unchanged after a migration.
 pub(super) fn is_wanted(order: &EnsureVm) -> bool {
     order.devices.hardware.clock == Clock::Local
         && matches!(order.devices.cpu, Some(GuestCpu::Pinned { is_emulated: false, .. }))

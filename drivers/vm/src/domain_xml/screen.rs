@@ -28,7 +28,8 @@ pub(super) fn devices(xml: &mut Xml) -> io::Result<()> {
     })
 }
 
-/// The VNC socket in the XML of a running domain. None: an earlier release started it, without a screen.
+/// The VNC socket in the XML of a running domain, or `None` if an earlier release started it without a
+/// screen.
 pub fn socket(domain: &str) -> Result<Option<PathBuf>, quick_xml::Error> {
     let mut reader = Reader::from_str(domain);
     loop {

@@ -30,7 +30,7 @@ fn file_name(kind: &str, bytes: &[u8]) -> String {
     format!("{kind}-{}", Digest(Sha256::digest(bytes).into()))
 }
 
-/// The files of the stores that have contents. `key` is the VM's.
+/// Converts the non-empty firmware stores to backup files. `key` is the VM's key.
 pub fn to_files(stores: &FirmwareStores, key: KeyName, keys: &Keyring) -> io::Result<FirmwareFiles> {
     let mut files = Vec::new();
     for (kind, store) in [(VARIABLES, &stores.variables), (TPM, &stores.tpm)] {
@@ -46,7 +46,8 @@ pub fn to_files(stores: &FirmwareStores, key: KeyName, keys: &Keyring) -> io::Re
     Ok(files.into_iter().map(|(kind, bytes)| (file_name(kind, &bytes), bytes)).collect())
 }
 
-/// The stores for `VmAction::RestoreFirmware`. `key` is that of the VM that gets them, which may be a new one.
+/// Converts backup files to firmware stores for `VmAction::RestoreFirmware`. `key` is that of the receiving
+/// VM, which may be a new one.
 pub fn from_files(files: &FirmwareFiles, key: KeyName, keys: &Keyring) -> io::Result<FirmwareStores> {
     let store = |bytes: &[u8]| {
         let contents = StoreContents(Arc::new(zstd::bulk::compress(bytes, zstd::DEFAULT_COMPRESSION_LEVEL)?));

@@ -26,19 +26,21 @@ use crate::{
     console::{ConsoleError, ConsoleStream},
 };
 
-/// As many as libvirt's own driver keeps.
+/// Capacity of the event queue, the same as in the libvirt driver.
 const EVENTS_MAX: usize = 256;
-/// Who has just installed libvirt waits no longer; a server that never gets one does not notice it.
+/// Retry interval: short enough for a user who has just installed libvirt, and negligible for a server that
+/// never gets it.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
-/// One attempt.
+/// One attempt to open the hypervisor.
 pub(super) type Open = Box<dyn Fn() -> BoxFuture<'static, Result<Opened, String>> + Send + Sync>;
 
-/// What the server holds of earlier times.
+/// What the server still holds from earlier runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Held {
     NoVms,
-    /// What runs is unknown until the hypervisor answers, not nothing.
+    /// The server has files of VMs. Until the hypervisor responds, the set of running VMs is unknown, not
+    /// empty.
     Vms,
 }
 
@@ -62,7 +64,7 @@ impl Late {
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(LOOK_AGAIN).await;
-                // Who holds none of it any more needs no hypervisor.
+                // Stop once the driver has been dropped: no hypervisor is needed any more.
                 let Some(late) = looking.upgrade() else { return };
                 match late.look().await {
                     Ok(_) => return,
@@ -85,7 +87,7 @@ impl Late {
                 let told = self.told.clone();
                 tokio::spawn(async move {
                     while let Some(fact) = events.recv().await {
-                        // A hint: where there is no room it is lost.
+                        // The event is only a hint, and is dropped if the queue is full.
                         let _ = told.try_send(fact);
                     }
                 });
@@ -96,7 +98,7 @@ impl Late {
         self.found.get_or_try_init(attempt).await
     }
 
-    /// Wakes those who follow only if it is news.
+    /// Publishes the capabilities, and wakes the watchers only if they have changed.
     fn tell(&self, compute: Compute) {
         self.compute.send_if_modified(|told| {
             let news = *told != compute;

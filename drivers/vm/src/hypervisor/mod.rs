@@ -23,11 +23,11 @@ use crate::{
     freeze::FrozenGuest,
 };
 
-/// A driver of VMs that also shows them: console, log, usage.
+/// A VM driver that also provides consoles, logs and usage statistics.
 #[async_trait]
 pub trait Hypervisor: Driver {
-    /// Opens the serial console of a running VM. Several viewers share it: all see what the guest says,
-    /// what each types reaches the guest. A viewer that does not keep up loses bytes, never the guest.
+    /// Opens the serial console of a running VM. Several viewers share it: all see the guest's output, and
+    /// the input of each reaches the guest. A viewer that does not keep up loses bytes; the guest never does.
     async fn console(&self, vm: VmId) -> Result<ConsoleStream, ConsoleError>;
 
     /// Connects to the VNC server of a running VM. Each viewer has its own connection.
@@ -35,13 +35,13 @@ pub trait Hypervisor: Driver {
         Err(ConsoleError::NotHere { vm })
     }
 
-    /// The end of what the guest said on its console, at most `bytes_max`; there after a crash too.
+    /// The last `bytes_max` bytes of the guest's console output, available after a crash too.
     async fn console_log(&self, vm: VmId, bytes_max: u64) -> Result<Bytes, ConsoleError>;
 
-    /// What a running VM has used so far.
+    /// The resources that a running VM has used so far.
     async fn stats(&self, vm: VmId) -> Result<VmStats, DriverError>;
 
-    /// Freezes the guest's file systems. None: no guest agent did.
+    /// Freezes the guest's file systems. Returns `None` if no guest agent did so.
     async fn freeze(&self, _vm: VmId) -> Option<FrozenGuest> {
         None
     }
@@ -66,32 +66,31 @@ pub struct HypervisorConfig {
     /// Holds `vms/<uuid>/` with overlay, seed and console log. QEMU's own user must be able to pass
     /// through it and everything above (mode 0711 or wider).
     pub dir: PathBuf,
-    /// Console sockets; short, as a socket's path has at most 107 bytes.
+    /// Directory of console sockets. It must be short, because a socket's path has at most 107 bytes.
     pub run_dir: PathBuf,
     /// Where [`Images`](crate::Images) keeps base files: [`Images::bases`](crate::Images::bases).
     pub bases: PathBuf,
     /// Where the heads of volumes listen for guests: `VOLUME/guest.sock`.
     pub volumes: PathBuf,
-    /// Answered by configuration instead of by the probe.
+    /// Accelerator set by configuration, which overrides the probe.
     pub accelerator: Option<crate::probe::Accelerator>,
     pub clock: Clock,
     pub connections: Arc<dyn Connections>,
-    /// For the state of TPMs.
+    /// Keys for the state of TPMs.
     pub keys: scp_host::keys::Keyring,
 }
 
-/// libvirt of this server.
+/// URI of this server's libvirt.
 pub const LIBVIRT_URI: &str = "qemu:///system";
 
-/// What an attempt gives: a driver, and what the server can do with it.
+/// The result of an attempt: a driver, and what the server can do with it.
 type Opened = (Arc<dyn Hypervisor>, Compute);
 
-/// Opens the hypervisor of this server and says what it can do, now and whenever that changes. Never
-/// fails: a server without one joins all the same, runs no VMs, says why, and looks for one from time to
-/// time.
+/// Opens this server's hypervisor and reports its capability, now and whenever that changes. Never fails: a
+/// server without a hypervisor still joins, runs no VMs, reports why, and checks for one from time to time.
 ///
-/// A server that has files of VMs and whose libvirt does not answer is another matter: what runs there
-/// is unknown, not nothing. Its driver fails as retryable and connects as soon as it can.
+/// A server that has files of VMs and whose libvirt does not respond is different: what runs there is
+/// unknown, not nothing. Its driver fails as retryable and connects as soon as it can.
 pub async fn open(config: HypervisorConfig) -> (Arc<dyn Hypervisor>, watch::Receiver<Compute>) {
     match open_real(config.clone()).await {
         Ok((driver, compute)) => (driver, settled(compute)),
@@ -99,7 +98,7 @@ pub async fn open(config: HypervisorConfig) -> (Arc<dyn Hypervisor>, watch::Rece
     }
 }
 
-/// What a server can do where nothing will change it.
+/// A compute capability that never changes.
 pub fn settled(compute: Compute) -> watch::Receiver<Compute> {
     watch::channel(compute).1
 }
@@ -123,8 +122,8 @@ async fn open_real(config: HypervisorConfig) -> Result<Opened, String> {
     connect(config, Held::NoVms).await
 }
 
-/// Where VMs were, they are looked after also if no new ones could be run: that server keeps the reason
-/// of it until `scpd` is started again.
+/// Connects to libvirt. Existing VMs are managed even if the server cannot run new ones; it then keeps
+/// reporting that reason until `scpd` restarts.
 #[cfg(feature = "libvirt")]
 async fn connect(config: HypervisorConfig, held: Held) -> Result<Opened, String> {
     let probed = crate::probe::compute(&config).await;
@@ -158,7 +157,7 @@ impl Absent {
 impl Driver for Absent {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
         match op {
-            // Not confirmed: whoever orders it believes that something is here, and only a hypervisor
+            // Do not confirm the removal: the caller believes that something is here, and only a hypervisor
             // could tell.
             Op::RemoveVm { vm, .. } => Err(self.refusal(&format!("removing VM {vm}"))),
             Op::EnsureVm(order) => Err(self.refusal(&format!("starting VM {}", order.vm))),

@@ -13,12 +13,12 @@ use super::{
     store::Kind,
 };
 
-/// As far as the marks of file systems reach.
+/// Number of leading bytes that covers the signatures of all file systems.
 pub const BEGINNING_BYTES: usize = 128 << 10;
-/// Of the first sector, what is executed; behind it are the partitions.
+/// Size of the executable part of the first sector; the partition table follows it.
 const BOOT_CODE_BYTES: usize = 440;
 
-/// File systems, by a mark and its place.
+/// File systems, each with the offset and bytes of its signature.
 const FILE_SYSTEMS: [(usize, &[u8], &str); 5] = [
     (0x438, b"\x53\xef", "an ext4 file system"),
     (0, b"XFSB", "an XFS file system"),
@@ -27,16 +27,17 @@ const FILE_SYSTEMS: [(usize, &[u8], &str); 5] = [
     (0x400, b"\x10\x20\xf5\xf2", "an F2FS file system"),
 ];
 
-/// Of a partition table as UEFI has it: where its entries are, and how long each is.
+/// The offset of the entries in a UEFI partition table. The next constant is the size of each.
 const ENTRIES_AT: usize = 1024;
 const ENTRY_BYTES: usize = 128;
-/// The type of the partition that UEFI starts from, as it is written.
+/// The GPT type of the EFI system partition, in its on-disk byte order.
 const EFI_PARTITION: &[u8] = b"\x28\x73\x2a\xc1\x1f\xf8\xd2\x11\xba\x4b\x00\xa0\xc9\x3e\xc9\x3b";
-/// The same in the older partition table, with where its types are.
+/// The MBR type of the EFI system partition, followed by the offsets of the MBR's type fields.
 const EFI_TYPE: u8 = 0xef;
 const TYPES_AT: [usize; 4] = [450, 466, 482, 498];
 
-/// What starts a machine from a disk that begins so, as far as can be told; or why nothing does. BIOS, where both do.
+/// Returns the firmware that can boot a disk, judging by its first bytes, or why none can. BIOS is chosen if
+/// both can.
 pub fn firmware(disk: &[u8]) -> Result<Firmware, String> {
     let stands = |at: usize, mark: &[u8]| disk.get(at..).is_some_and(|rest| rest.starts_with(mark));
     let has_code = disk.iter().take(BOOT_CODE_BYTES).any(|byte| *byte != 0);
@@ -59,7 +60,7 @@ pub fn firmware(disk: &[u8]) -> Result<Firmware, String> {
 }
 
 impl Images {
-    /// What starts a machine from an image that is here, or why nothing does; none: that cannot be told.
+    /// The firmware that boots a local image, or why none does; `None` if that cannot be determined.
     pub async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>> {
         let found = self.on_disk("looking at an image", move |store| {
             let held = store.record(Kind::Held, image)?;

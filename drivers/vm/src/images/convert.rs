@@ -44,18 +44,19 @@ use super::{
 use crate::DriverError;
 
 const DOING: &str = "converting a disk";
-/// The user ids of conversions follow those of applications.
+/// First user id for conversions, whose range follows that of applications.
 const FIRST_ID: u32 = 0x7000_0000;
-/// Far more than a node has uploads at one time.
+/// Number of user ID ranges, which is far more than the uploads that a node has at one time.
 const ID_RANGES: u32 = 1024;
-/// For the tables of the largest disk. The page cache counts too, and is reclaimed.
+/// Memory limit, enough for the tables of the largest disk. The page cache counts too, and is reclaimed.
 const MEMORY_MIB: u64 = 1024;
 /// A conversion may take this long, and a second more for each MiB of its source.
 const TIME_BASE: Duration = Duration::from_secs(600);
 /// A converter that has used no processor time for this long hangs.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 1 << 20;
-/// Longer than a line of `qemu-img map`, and than all of `qemu-img info`.
+/// Maximum size of an output record. It exceeds a line of `qemu-img map`, and the whole output of
+/// `qemu-img info`.
 const RECORD_BYTES_MAX: u64 = 64 << 10;
 const SOURCE: &str = "source";
 const TARGET: &str = "target";
@@ -83,7 +84,8 @@ impl Converter {
         Ok(Self { sandboxes, dir, started: AtomicU32::new(0), percents: Mutex::default() })
     }
 
-    /// The first half is `qemu-img`'s, and the second is for storing its result. None before the source is complete.
+    /// Progress in percent, or `None` before the source is complete. The first half is `qemu-img`'s work, and
+    /// the second is storing its result.
     pub(super) fn percent(&self, image: ImageId) -> Option<u8> {
         let percents = lock(&self.percents);
         Some(percents.get(&image)?.upgrade()?.load(Ordering::Relaxed))
@@ -129,7 +131,7 @@ impl Converter {
     }
 }
 
-/// A failure that says nothing about the file.
+/// Builds the error for an interrupted conversion, which does not mean that the file is bad.
 fn interrupted(what: &str) -> TakeError {
     let why = format!(
         "the converter (qemu-img) {what}; the file may be intact. Repeat the upload. If that fails too, an \
@@ -143,7 +145,7 @@ async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()>
     ignore_missing(tokio::fs::remove_dir_all(dir).await)
 }
 
-/// The file is closed at its end, which frees its space before the image's base file is assembled.
+/// Streams a file and closes it at its end, which frees its space before the image's base file is assembled.
 fn read(file: tokio::fs::File, total: u64, percent: Arc<AtomicU8>) -> impl Stream<Item = io::Result<Bytes>> {
     stream::try_unfold((file, 0, percent), move |state| async move {
         let (mut file, done, percent) = state;
@@ -193,7 +195,7 @@ impl Job {
         TakeError::Failed(disk_error(DOING, &self.sandbox.data, error))
     }
 
-    /// All belong to root; the sandbox has the rights of their group.
+    /// Creates the job's files. All belong to root, and the sandbox has the rights of their group.
     fn create_files(&self) -> io::Result<()> {
         let dir = &self.sandbox.data;
         let grant = |path: &Path, mode| {
@@ -231,14 +233,16 @@ impl Job {
         started.map_err(|error| TakeError::Failed(DriverError::retryable("starting a sandbox", error)))?;
         let options = match self.source {
             Source::Vmdk => "driver=vmdk",
-            // For most creators QEMU would compute the size from the geometry, and drop the end of the disk.
+            // Use the stated size: for most creator programs QEMU would compute it from the geometry, and
+            // drop the end of the disk.
             Source::Vhd => "driver=vpc,force_size_calc=current_size",
             Source::Vhdx => "driver=vhdx",
             Source::Vdi => "driver=vdi",
         };
         let source = format!("{options},file.driver=file,file.filename={SOURCE}");
         self.check_info(&source).await?;
-        // `convert` reads what is behind the end of a VMDK or VDI as zeros.
+        // Check for truncation first, because `convert` reads data missing from the end of a VMDK or VDI as
+        // zeros.
         let map = ["qemu-img", "map", "--output=json", "--image-opts", &source];
         let end = self.qemu_img(&map, b'\n', 0, |end, line| {
             let extent = serde_json::from_str::<Extent>(line.trim().trim_matches(['[', ']', ','])).ok();
@@ -252,7 +256,8 @@ impl Job {
         self.write_target(&source, percent).await
     }
 
-    /// Returns when the sandbox is idle. The percentage of a large disk changes too rarely to show that.
+    /// Returns when the sandbox has stopped using the CPU. The progress percentage of a large disk changes
+    /// too rarely to show a hang.
     async fn hangs(&self) {
         let cpu_time = || Group::of(self.sandboxes.find(&self.sandbox.name)?).ok()?.cpu_time();
         let (mut used, mut since) = (None, Instant::now());
@@ -284,7 +289,8 @@ impl Job {
     }
 
     async fn write_target(&self, source: &str, percent: Arc<AtomicU8>) -> Result<(), TakeError> {
-        // A compressed source can expand a thousandfold, and the store needs the result's size twice.
+        // Limit the output's size: a compressed source can expand a thousandfold, and the store needs twice
+        // the result's size.
         let disk = rustix::fs::statvfs(&self.sandbox.data).map_err(|error| self.failed(&error.into()))?;
         let bytes_max = (disk.f_bavail.saturating_mul(disk.f_frsize) / 2).min(IMAGE_BYTES_MAX);
         let limit = format!("--fsize={bytes_max}");
@@ -292,7 +298,7 @@ impl Job {
         let convert = ["qemu-img", "convert", "-p", "-O", "qcow2", "--image-opts", source, TARGET];
         let command = [&limited[..], &convert].concat();
         let converted = self.qemu_img(&command, b'\r', percent, |percent, line| {
-            // "    (39.97/100%)"
+            // Progress lines look like `    (39.97/100%)`.
             let whole = line.trim().trim_start_matches('(').split('.').next();
             if let Some(done) = whole.and_then(|text| text.parse::<u8>().ok()) {
                 percent.store(done.min(100) / 2, Ordering::Relaxed);
@@ -328,7 +334,7 @@ impl Job {
         reading.await.map_err(io::Error::other)?
     }
 
-    /// `error` has the last message of `qemu-img`.
+    /// Builds the error for a rejected source. `error` has the last message of `qemu-img`.
     fn refused(&self, error: &io::Error) -> TakeError {
         let message: String = error.to_string().chars().filter(|c| !c.is_control()).take(300).collect();
         let message = message.rsplit_once("': ").map_or(&*message, |(_, cause)| cause);
@@ -357,7 +363,7 @@ impl Job {
         refusal.into()
     }
 
-    /// Ends the sandbox, and returns the target, which has no name any more.
+    /// Ends the sandbox, and returns the converted file, which is already unlinked.
     async fn finish(&self) -> io::Result<tokio::fs::File> {
         let target = tokio::fs::File::open(self.sandbox.data.join(TARGET)).await?;
         remove(&self.sandboxes, &self.sandbox.name, &self.sandbox.data).await?;

@@ -2,24 +2,24 @@
 
 use super::foreign::{Source, VHD_MAGIC};
 
-/// What the bytes are.
+/// The detected format of the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detected {
     Qcow2,
-    /// No mark of anything else: a plain disk.
+    /// No known signature, so the file is a raw disk.
     Raw,
     Iso,
     Convertible(Source),
-    /// Something that is not taken in.
+    /// A format that is not accepted.
     Foreign(Foreign),
 }
 
-/// A format that is recognised in order to be refused with advice.
+/// A format that is recognised so that it can be rejected with advice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Foreign {
-    /// What people call it.
+    /// The format's common name.
     pub name: &'static str,
-    /// The command that makes an image of it.
+    /// The command that converts the file to an image.
     pub remedy: &'static str,
 }
 
@@ -37,7 +37,8 @@ const SNAPSHOT: &str =
     "it needs its parent disk; delete the VM's snapshots in VMware, or export the VM as an OVA";
 const WEB_PAGE: &str = "the download went wrong; fetch the image itself with `curl -fLO URL`";
 
-/// Order matters only where one mark could stand inside another format's file: longer marks first.
+/// Format signatures. Longer ones come first, which matters only where one signature could occur inside
+/// another format's file.
 const MARKS: &[Mark] = &[
     mark(0, b"QFI\xfb\0\0\0\x01", "qcow (version 1)", "qemu-img convert -f qcow -O qcow2 FILE IMAGE.qcow2"),
     mark(0, b"COWD", "a snapshot of a VMDK", SNAPSHOT),
@@ -80,7 +81,7 @@ const CONVERTIBLE: [(usize, &[u8], Source); 4] = [
     (64, b"\x7f\x10\xda\xbe", Source::Vdi),
 ];
 
-/// What a file is that begins with `head`. A fixed VHD begins as a raw disk.
+/// Detects the format of a file that starts with `head`. A fixed VHD starts like a raw disk.
 pub fn detect(head: &[u8]) -> Detected {
     let stands = |at: usize, bytes: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(bytes));
     if let Some((_, _, source)) = CONVERTIBLE.iter().find(|it| stands(it.0, it.1)) {
@@ -102,7 +103,8 @@ pub fn detect(head: &[u8]) -> Detected {
     Detected::Raw
 }
 
-/// `<!DOCTYPE`, `<html`, `<?xml` and the like, also below empty lines or behind a byte order mark.
+/// Whether the file starts with `<!DOCTYPE`, `<html`, `<?xml` or the like, possibly after empty lines or a
+/// byte order mark.
 fn is_markup(head: &[u8]) -> bool {
     let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
     match text {
@@ -114,11 +116,11 @@ fn is_markup(head: &[u8]) -> bool {
     }
 }
 
-/// Whether it begins with words. A disk begins with a program, or with nothing.
+/// Whether the data starts with text. A disk starts with a program, or with nothing.
 pub fn is_text(head: &[u8]) -> bool {
     const WORDS_BYTES: usize = 64;
     let words = &head[..head.len().min(WORDS_BYTES)];
-    // What was filled up to a whole sector is text all the same.
+    // Text that was padded to a full sector is still text.
     let words = &words[..words.iter().position(|byte| *byte == 0).unwrap_or(words.len())];
     words.len() >= 8 && words.iter().all(|byte| byte.is_ascii_whitespace() || (b' '..0x7f).contains(byte))
 }

@@ -31,14 +31,15 @@ use super::{
 };
 use crate::DriverError;
 
-/// Chunks of one image that are being transferred or stored.
+/// Maximum number of chunks of one image that are being transferred or stored.
 const FETCHES_MAX: usize = 4;
-/// Chunks of all images that are on the network. They share their connection with Raft, and more would fill its send window.
+/// Maximum number of chunks of all images in transit. They share their connection with Raft, and more would
+/// fill its send window.
 pub(super) const TRANSFERS_MAX: usize = 2;
-/// A chunk on a link of 1 Mbit/s takes 34 s.
+/// Timeout for one chunk, which takes 34 s on a link of 1 Mbit/s.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How far one fetch has come; read by others while it goes on.
+/// Progress counters of one fetch, which other tasks read while it runs.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     chunks_held: AtomicU64,
@@ -73,8 +74,8 @@ impl Sources {
         Self { failures: Mutex::new(nodes.iter().map(|node| (*node, 0)).collect()) }
     }
 
-    /// The order to ask in for the chunk at `turn`: fewest failures first, and among equals each chunk
-    /// begins with another source.
+    /// The order in which to try the sources for the chunk at `turn`: fewest failures first. Among equals,
+    /// each chunk starts with a different source.
     fn order(&self, turn: usize) -> Vec<NodeId> {
         let failures = lock(&self.failures);
         let count = failures.len().max(1);
@@ -95,7 +96,7 @@ impl Sources {
     }
 }
 
-/// What one piece of content is, beforehand.
+/// What is known about a piece of content before it is fetched.
 #[derive(Clone, Copy)]
 struct ChunkRequest {
     digest: Digest,
@@ -173,7 +174,7 @@ impl Images {
             turn,
         };
         let wanted: Vec<ChunkRequest> = chunks.iter().enumerate().map(wanted).collect();
-        // After a failure nothing new is begun, and what is in progress is brought home and kept.
+        // After a failure no new transfer starts, and those in progress are finished and kept.
         let failure = OnceLock::new();
         futures::stream::iter(wanted)
             .for_each_concurrent(FETCHES_MAX, |wanted| {
@@ -182,12 +183,13 @@ impl Images {
                     if failure.get().is_some() {
                         return;
                     }
-                    // A collection holds the lock on the pins while it deletes files.
+                    // Use a blocking thread, because garbage collection holds the pins' lock while it deletes
+                    // files.
                     let pins = pins.clone();
                     let _ = tokio::task::spawn_blocking(move || pins.add(wanted.digest)).await;
                     match self.fetch(doing, wanted, sources).await {
                         Ok(()) => counters.count(wanted.bytes),
-                        // The first one is told.
+                        // Only the first error is reported.
                         Err(error) => drop(failure.set(error)),
                     }
                 }
@@ -196,7 +198,7 @@ impl Images {
         failure.into_inner().map_or(Ok(()), Err)
     }
 
-    /// Has one piece of content here, from whichever source gives it.
+    /// Fetches one piece of content from any source that has it.
     async fn fetch(&self, doing: &str, wanted: ChunkRequest, sources: &Sources) -> Result<(), DriverError> {
         let here = self.on_disk(doing, move |store| Ok(store.has(wanted.digest, wanted.bytes)));
         if here.await? {
@@ -238,7 +240,7 @@ impl Images {
         Ok(bytes)
     }
 
-    /// Runs `work` on a blocking thread and tells a full disk from other failures.
+    /// Runs `work` on a blocking thread, and distinguishes a full disk from other failures.
     pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         doing: &str,

@@ -5,7 +5,7 @@
 
 use super::refusal::Refusal;
 
-/// Enough for each header, and for the descriptor inside a VMDK.
+/// Number of leading bytes that are inspected: enough for each header, and for the descriptor inside a VMDK.
 pub const HEAD_BYTES: usize = 64 << 10;
 const SECTOR_BYTES: usize = 512;
 pub const VHD_MAGIC: &[u8] = b"conectix";
@@ -16,7 +16,7 @@ const VHD_DYNAMIC: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Vmdk,
-    /// A dynamic one. A fixed VHD needs no conversion: see [`vhd_footer_bytes`].
+    /// A dynamic VHD. A fixed VHD needs no conversion: see [`vhd_footer_bytes`].
     Vhd,
     Vhdx,
     Vdi,
@@ -91,7 +91,8 @@ fn check_vmdk(head: &[u8]) -> Result<(), Refusal> {
     if has_parent || value("parentFileNameHint").is_some() {
         return Err(Source::Vmdk.has_parent());
     }
-    // Without a capacity, QEMU takes the file for a descriptor and opens the extents that it lists.
+    // Require a capacity: without one, QEMU treats the file as a descriptor and opens the extents that it
+    // lists.
     match value("createType") {
         Some("monolithicSparse" | "streamOptimized") if capacity > 0 => Ok(()),
         Some(_) | None => Err(Refusal::new(

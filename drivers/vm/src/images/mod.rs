@@ -59,16 +59,16 @@ pub struct Images {
     converter: Option<convert::Converter>,
 }
 
-/// Why bytes were not taken in as an image.
+/// Why data was not accepted as an image.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
-    /// The bytes are not what they should be; `code` is for programs, `why` teaches.
+    /// The content is invalid. `code` is for programs, and `why` explains it to the user.
     #[error("{why}")]
     BadContent { code: &'static str, why: String },
-    /// The sender stopped in the middle.
+    /// The upload was interrupted.
     #[error("the image did not arrive whole: {0}")]
     Broken(#[source] io::Error),
-    /// This node could not keep them.
+    /// This node could not store the image.
     #[error(transparent)]
     Failed(DriverError),
 }
@@ -86,9 +86,10 @@ pub struct Progress {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScrubReport {
     pub chunks_checked: u64,
-    /// Removed; fetched again by the next `EnsureImage`.
+    /// Damaged chunks. They were removed, and the next `EnsureImage` fetches them again.
     pub chunks_damaged: Vec<Digest>,
-    /// Repaired, or no longer reported as held until `EnsureImage` has fixed them.
+    /// Damaged images. They were repaired, or are no longer reported as held until `EnsureImage` has fixed
+    /// them.
     pub images_damaged: Vec<ImageId>,
 }
 
@@ -101,7 +102,7 @@ impl Images {
             std::fs::create_dir_all(&dir)?;
             let store = Store::open(dir.canonicalize()?)?;
             let index = scrub::Index::open(&store.dir().join("index"))?;
-            // What a crash left behind and no record speaks for.
+            // Remove what a crash left behind and no record references.
             store.collect(&store.chunks()?)?;
             Ok((store, index))
         });
@@ -125,12 +126,12 @@ impl Images {
         Ok(Self { converter: Some(converter), ..self })
     }
 
-    /// How far the conversion of an upload is, in percent; none unless it is being converted.
+    /// Progress of an upload's conversion in percent, or `None` unless it is being converted.
     pub fn conversion_percent(&self, image: ImageId) -> Option<u8> {
         self.converter.as_ref()?.percent(image)
     }
 
-    /// Where the base files are that overlays stand on: `<digest>.img`.
+    /// The directory of the base files below overlays, each named `<digest>.img`.
     pub fn bases(&self) -> PathBuf {
         self.store.bases()
     }
@@ -139,14 +140,14 @@ impl Images {
         self.store.dir()
     }
 
-    /// A chunk or manifest, for a peer, which checks it itself; none when it is not here. Longer than
-    /// `bytes_max` is refused.
+    /// Reads a chunk or manifest for a peer, which verifies it itself. Returns `None` if it is not on this
+    /// node, and fails if it is longer than `bytes_max`.
     pub async fn read_chunk(&self, digest: Digest, bytes_max: u64) -> Result<Option<Bytes>, DriverError> {
         let read = self.on_disk("reading a chunk", move |store| store.read(digest, bytes_max)).await?;
         Ok(read.map(Bytes::from))
     }
 
-    /// How far an `EnsureImage` has come; none when it is done or was never begun.
+    /// The progress of an `EnsureImage`; `None` if it is done or was never started.
     pub fn progress(&self, image: ImageId) -> Option<Progress> {
         self.fetches().get(&image).map(|counters| counters.progress())
     }

@@ -32,7 +32,7 @@ const EXTENSION_BACKING_FORMAT: u32 = 0xe279_2aca;
 const EXTENSION_EXTERNAL_DATA: u32 = 0x4441_5441;
 const EXTENSION_ENCRYPTION: u32 = 0x0537_be77;
 
-/// What a valid header says.
+/// The contents of a valid qcow2 header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Qcow2 {
     pub version: u32,
@@ -41,7 +41,7 @@ pub struct Qcow2 {
     pub virtual_bytes: u64,
 }
 
-/// Reads big-endian fields without ever leaving the bytes at hand.
+/// Reads big-endian fields with bounds checks.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -87,7 +87,7 @@ pub fn parse(head: &[u8], file_bytes: u64) -> Result<Qcow2, Refusal> {
     Ok(Qcow2 { version, cluster_bytes, virtual_bytes })
 }
 
-/// What points out of the file, or cannot be read without a key.
+/// Refuses an image that references other files, or cannot be read without a key.
 fn references(fields: &Fields<'_>) -> Result<(), Refusal> {
     if fields.u64(8)? != 0 || fields.u32(16)? != 0 {
         return Err(Refusal::new(
@@ -190,7 +190,7 @@ fn virtual_size(fields: &Fields<'_>, version: u32, cluster_bytes: u64) -> Result
     Ok(size)
 }
 
-/// The tables that the header points to must lie within the file, and not on the header itself.
+/// Checks that the tables to which the header points lie within the file, and do not overlap the header.
 fn tables(fields: &Fields<'_>, cluster_bytes: u64, file_bytes: u64) -> Result<(), Refusal> {
     let inside = |offset: u64, bytes: u64| {
         offset >= cluster_bytes
@@ -210,8 +210,8 @@ fn tables(fields: &Fields<'_>, cluster_bytes: u64, file_bytes: u64) -> Result<()
     Ok(())
 }
 
-/// Walks the extensions; each must end within the first cluster. Unknown ones may be ignored, says the
-/// format; those that name other files or keys are refused even where a feature bit forgot to say so.
+/// Walks the extensions, each of which must end within the first cluster. The format allows unknown ones to
+/// be ignored. Those that name other files or keys are refused, even if no feature bit announces them.
 fn extensions(fields: &Fields<'_>, begin: usize, cluster_bytes: u64) -> Result<(), Refusal> {
     let end = (cluster_bytes as usize).min(fields.0.len());
     let mut at = begin;

@@ -1,6 +1,6 @@
 //! Reasons for rejecting an uploaded image.
 
-/// A reason for programs (`code`) and one for people (`why`), which names the way out.
+/// A rejection with a `code` for programs, and a `why` for people that includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub code: &'static str,
@@ -17,7 +17,7 @@ impl Refusal {
         Self::new("image_too_large", format!("the image exceeds {most} TiB, the most that is taken in"))
     }
 
-    /// A qcow2 header that cannot be right.
+    /// Builds the rejection of an invalid qcow2 header.
     pub fn header(what: impl std::fmt::Display) -> Self {
         Self::new(
             "image_header_invalid",

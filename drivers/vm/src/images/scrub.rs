@@ -24,16 +24,17 @@ use super::{
 };
 use crate::DriverError;
 
-/// The cache of the index: it holds 32 bytes a chunk.
+/// Cache size of the index, which holds 32 bytes per chunk.
 const INDEX_CACHE_BYTES: u64 = 4 << 20;
 
 /// An empty file whose modification time is the end of the last scrub.
 const LAST_SCRUB: &str = "scrubbed";
-/// Hashing more would delay a new VM by minutes. Only the scrub checks larger files.
+/// Largest file that is verified before use. Hashing more would delay a new VM by minutes, so only the scrub
+/// checks larger files.
 const VERIFIED_BEFORE_USE_BYTES_MAX: u64 = 8 << 30;
 const REPAIR_BLOCK_BYTES: usize = 1 << 20;
 
-/// What the scrub in progress has found sound. All of it can be found again.
+/// The chunks that the current scrub has found intact. All of this can be recomputed.
 pub(super) struct Index(sled::Db);
 
 impl Index {
@@ -55,7 +56,8 @@ impl Index {
         self.0.contains_key(digest.0).unwrap_or(false)
     }
 
-    /// Losing a note costs reading that chunk twice, so its failure is no one's.
+    /// Records that a chunk is intact. Errors are ignored, because a lost record only means reading the chunk
+    /// twice.
     fn note_sound(&self, digest: Digest) {
         if let Err(error) = self.0.insert(digest.0, &[]) {
             tracing::debug!(%error, "the chunk index did not take a note");
@@ -76,7 +78,7 @@ impl Images {
         self.on_disk("scrubbing the images", move |store| scrub(store, &index)).await
     }
 
-    /// None: no scrub has finished, or the clock was set back.
+    /// Returns `None` if no scrub has finished, or the clock was set back.
     pub fn time_since_scrub(&self) -> Option<Duration> {
         fs::metadata(self.dir().join(LAST_SCRUB)).ok()?.modified().ok()?.elapsed().ok()
     }
@@ -109,13 +111,13 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
     let content =
         content.ok_or_else(|| io::Error::other(format!("{digest} is not stored on this server")))?;
     let mut chunks = store.chunks_of(&content)?;
-    // The last is the manifest.
+    // Drop the last digest, which is the manifest's.
     chunks.pop();
     let (intact, base) = (store.assemble(&content, &chunks)?, store.base_path(digest));
     if fs::metadata(&base).is_ok_and(|file| file.len() == content.size_bytes) {
         return overwrite_differences(&File::open(intact.path())?, &base);
     }
-    // A replica detects a base of another length, and links the new file.
+    // Replace the file. A replica notices that its base has the wrong length, and links the new file.
     store.place_base(intact, digest)
 }
 
@@ -133,7 +135,7 @@ fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
     damaged.sync_data()
 }
 
-/// Holes are not read from the disk, so they are free.
+/// Charges the bytes read to the background budget. Holes are not read from the disk, so they are free.
 fn pace(piece: &[u8]) {
     if !is_zero(piece) {
         scp_host::background::spend_blocking(piece.len() as u64);
@@ -147,7 +149,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
             continue;
         }
         report.chunks_checked += 1;
-        // Removed in the meantime: nothing to check. Unreadable: as good as damaged.
+        // A chunk that was removed meanwhile needs no check. An unreadable one counts as damaged.
         let sound = match fs::read(store.chunk_path(digest)).inspect(|bytes| pace(bytes)) {
             Ok(bytes) => digest_of(&bytes) == digest,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -170,7 +172,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
     Ok(report)
 }
 
-/// Images of which a chunk is missing, or whose base file is no longer what it should be.
+/// Marks as damaged the images that lack a chunk, or whose base file no longer matches its digest.
 fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
     let damaged: BTreeSet<Digest> = report.chunks_damaged.iter().copied().collect();
     for (image, content) in store.records(Kind::Held)? {

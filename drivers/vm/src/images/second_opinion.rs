@@ -11,11 +11,13 @@ use tokio::process::Command;
 use super::{boot::BEGINNING_BYTES, refusal::Refusal};
 use crate::DriverError;
 
-/// `qemu-img check` holds two bytes a cluster and its tables: 16 TiB in clusters of 64 KiB need half.
+/// Address space limit of `qemu-img check`, which holds two bytes per cluster and its tables. A 16 TiB image
+/// with 64 KiB clusters needs half of it.
 const ADDRESS_SPACE_BYTES_MAX: u64 = 2 << 30;
-/// Walking the tables of the largest image takes minutes, of an ordinary one less than a second.
+/// CPU time limit. Walking the tables takes minutes for the largest image, and less than a second for an
+/// ordinary one.
 const CPU_SECONDS_MAX: u64 = 300;
-/// As above, on a busy disk.
+/// Wall-clock limit for the same work on a busy disk.
 const WALL_CLOCK_MAX: Duration = Duration::from_secs(900);
 
 /// What `qemu-img` read out of the file.
@@ -28,8 +30,8 @@ struct Info {
     full_backing_filename: Option<String>,
 }
 
-/// Asks for a second opinion on a qcow2 file; `virtual_bytes` is ours. A server without `qemu-img` has
-/// none to give: it runs no VMs either.
+/// Validates a qcow2 file with `qemu-img`. `virtual_bytes` is the size that our own parser found. A server
+/// without `qemu-img` skips this, and runs no VMs either.
 pub async fn second_opinion(path: &Path, virtual_bytes: u64) -> Result<Result<(), Refusal>, DriverError> {
     let Some(info) = qemu_img(&["info", "--output=json", "-f", "qcow2"], path).await? else {
         tracing::warn!("qemu-img is not installed: the image was checked by its header only");
@@ -39,7 +41,7 @@ pub async fn second_opinion(path: &Path, virtual_bytes: u64) -> Result<Result<()
         return Ok(Err(refusal));
     }
     let Some(check) = qemu_img(&["check", "-f", "qcow2"], path).await? else { return Ok(Ok(())) };
-    // 0: sound; 3: clusters that nothing points to, which cost space and nothing else.
+    // Exit code 0 means intact, and 3 means leaked clusters, which only waste space.
     Ok(match check.status.code() {
         Some(0 | 3) => Ok(()),
         _ if is_cut_short(&check) => Err(Refusal::new(
@@ -57,7 +59,7 @@ pub async fn second_opinion(path: &Path, virtual_bytes: u64) -> Result<Result<()
     })
 }
 
-/// What `qemu-img` says of each cluster that is missing.
+/// Whether `qemu-img` reported missing clusters.
 fn is_cut_short(output: &std::process::Output) -> bool {
     String::from_utf8_lossy(&output.stderr).contains("exceeding the end of the file")
 }
@@ -81,7 +83,7 @@ fn judge_info(output: &std::process::Output, virtual_bytes: u64) -> Result<(), R
     Ok(())
 }
 
-/// The last of what the child said, fit for one line.
+/// The end of the child's output, as one line.
 fn tail(output: &std::process::Output) -> String {
     let said =
         String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
@@ -90,7 +92,7 @@ fn tail(output: &std::process::Output) -> String {
     line.chars().filter(|c| !c.is_control()).take(200).collect()
 }
 
-/// Runs `qemu-img`; none when it is not installed.
+/// Runs `qemu-img`. Returns `None` if it is not installed.
 async fn qemu_img(arguments: &[&str], path: &Path) -> Result<Option<std::process::Output>, DriverError> {
     let doing = "checking an image with qemu-img";
     if !installed("qemu-img") {
@@ -108,7 +110,7 @@ async fn qemu_img(arguments: &[&str], path: &Path) -> Result<Option<std::process
     )
 }
 
-/// `qemu-img` with limited means, and files of at most so many bytes.
+/// Builds a `qemu-img` command with resource limits, which can write files of at most `file_bytes_max` bytes.
 fn limited(file_bytes_max: usize) -> Command {
     let mut command = Command::from(scp_host::priority::background("prlimit"));
     command
@@ -123,7 +125,7 @@ fn limited(file_bytes_max: usize) -> Command {
     command
 }
 
-/// Copies the first bytes of the disk in a qcow2 file, as a guest sees them. None: it was not possible.
+/// Copies the first bytes of the disk in a qcow2 file, as a guest sees them. Returns `None` on failure.
 pub async fn copy_beginning(from: &Path, to: &Path) -> Option<()> {
     let mut command = limited(BEGINNING_BYTES);
     command

@@ -44,16 +44,17 @@ use crate::{DriverError, disk::share_with_qemu};
 
 /// Format version of the records under `held/` and `wanted/`.
 const RECORD_VERSION: u16 = 1;
-/// A record is an [`ImageContent`]: some hundred bytes.
+/// Maximum size of a record, which is an [`ImageContent`] of a few hundred bytes.
 const RECORD_BYTES_MAX: usize = 4 << 10;
-/// Read and copied at a time.
+/// Size of the buffer for reading and copying.
 const BUFFER_BYTES: usize = 256 << 10;
-/// A hole in a file begins and ends where blocks of file systems do.
+/// Granularity of holes, which must begin and end at file system block boundaries.
 const HOLE_BYTES: usize = 16 << 10;
-/// A file is synced after so much data. Other syncs on its disk, such as the Raft log's, can wait for all dirty pages.
+/// A file is synced after this much data, because other syncs on its disk, such as the Raft log's, can wait
+/// for all dirty pages.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
-/// Which records.
+/// The kind of record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Held,
@@ -67,7 +68,7 @@ pub struct Store {
     temporary: AtomicU64,
 }
 
-/// Keeps chunks from being collected until it is dropped.
+/// Protects chunks from garbage collection until it is dropped.
 pub struct Pins {
     store: Arc<Store>,
     digests: Mutex<Vec<Digest>>,
@@ -96,7 +97,7 @@ impl Drop for Pins {
     }
 }
 
-/// A half-written file: removed unless it was put in its place.
+/// A partly written file, which is removed unless it is moved to its final path.
 pub struct Temporary {
     path: PathBuf,
     file: File,
@@ -113,7 +114,7 @@ impl Temporary {
         &mut self.file
     }
 
-    /// Writes on. Blocks that hold nothing but zeros take no space.
+    /// Appends bytes. Blocks that contain only zeros take no space.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         for block in bytes.chunks(HOLE_BYTES) {
             if is_zero(block) {
@@ -128,7 +129,7 @@ impl Temporary {
             self.unsynced_bytes = 0;
         }
         let end = self.file.stream_position()?;
-        // What was passed over at the end is not there yet.
+        // Extend the file, because trailing zeros were skipped and are not in it yet.
         if bytes.ends_with(&[0]) { self.file.set_len(end) } else { Ok(()) }
     }
 
@@ -170,18 +171,18 @@ pub fn digest_of(bytes: &[u8]) -> Digest {
     Digest(Sha256::digest(bytes).into())
 }
 
-/// Cuts a manifest into the digests it lists; none when it is not a whole number of them.
+/// Splits a manifest into its digests. Returns `None` if its length is not a multiple of a digest's.
 pub fn manifest_digests(manifest: &[u8]) -> Option<Vec<Digest>> {
     let (digests, rest) = manifest.as_chunks::<32>();
     rest.is_empty().then(|| digests.iter().map(|digest| Digest(*digest)).collect())
 }
 
-/// Bytes of the chunk at `index` of a file of `size_bytes`.
+/// Size of the chunk at `index` in a file of `size_bytes`.
 pub fn chunk_bytes(index: usize, size_bytes: u64) -> u64 {
     size_bytes.saturating_sub(index as u64 * CHUNK_BYTES).min(CHUNK_BYTES)
 }
 
-/// Tells a full disk from other failures: it clears by itself once there is space again.
+/// Converts an I/O error, and distinguishes a full disk, which clears by itself once there is space again.
 pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DriverError::DiskFull {
@@ -205,7 +206,7 @@ impl Store {
             fs::create_dir_all(dir.join(name))?;
             fs::set_permissions(dir.join(name), fs::Permissions::from_mode(mode))?;
         }
-        // QEMU runs as its own user and has to reach the base files, not to list what is here.
+        // QEMU runs as its own user and must be able to open the base files, but not to list the directory.
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o711))?;
         ignore_missing(fs::remove_dir_all(dir.join("tmp")))?;
         fs::DirBuilder::new().mode(0o700).create(dir.join("tmp"))?;
@@ -245,18 +246,18 @@ impl Store {
         Ok(Temporary { path, file, placed: false, unsynced_bytes: 0 })
     }
 
-    /// Gives a whole image its place.
+    /// Moves a complete base file to its final path.
     pub fn place_base(&self, temporary: Temporary, digest: Digest) -> io::Result<()> {
         share_with_qemu(temporary.path())?;
         temporary.place_as_it_is(&self.base_path(digest))
     }
 
-    /// Whether that content is here, with that length. What stands under a digest was checked.
+    /// Whether the store has this content with this length. Content stored under a digest has been verified.
     pub fn has(&self, digest: Digest, bytes: u64) -> bool {
         fs::metadata(self.chunk_path(digest)).is_ok_and(|metadata| metadata.len() == bytes)
     }
 
-    /// Keeps content whose digest the caller has computed.
+    /// Stores content whose digest the caller has computed.
     pub fn keep(&self, digest: Digest, bytes: &[u8]) -> io::Result<()> {
         if self.has(digest, bytes.len() as u64) {
             return Ok(());
@@ -272,7 +273,7 @@ impl Store {
         temporary.place(&path)
     }
 
-    /// The content, at most `bytes_max` long; none when it is not here.
+    /// Reads content of at most `bytes_max` bytes, or returns `None` if it is not stored.
     pub fn read(&self, digest: Digest, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
         let Some(file) = found(File::open(self.chunk_path(digest)))? else { return Ok(None) };
         let bytes = file.metadata()?.len();
@@ -301,7 +302,7 @@ impl Store {
         }
     }
 
-    /// Puts an image's chunks together and checks each of them and the whole. Not yet in its place.
+    /// Assembles an image from its chunks in a temporary file, and verifies each chunk and the whole.
     pub fn assemble(&self, content: &ImageContent, chunks: &[Digest]) -> io::Result<Temporary> {
         let damaged = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         let mut whole = Sha256::new();
@@ -310,7 +311,7 @@ impl Store {
             let bytes =
                 self.read(*digest, CHUNK_BYTES)?.ok_or_else(|| damaged(format!("{digest} is missing")))?;
             if digest_of(&bytes) != *digest || bytes.len() as u64 != chunk_bytes(index, content.size_bytes) {
-                // Pinned or not: it is not what its name says.
+                // Remove the chunk even if it is pinned: it does not match its name.
                 remove_if_there(&self.chunk_path(*digest))?;
                 return Err(damaged(format!("chunk {digest} was damaged on disk and has been removed")));
             }
@@ -348,7 +349,7 @@ impl Store {
         read_record(&self.records_dir(kind).join(image.to_string()))
     }
 
-    /// All records of a kind. One that cannot be read is as good as none: its image is fetched again.
+    /// Reads all records of a kind. An unreadable one is treated as missing, so its image is fetched again.
     pub fn records(&self, kind: Kind) -> io::Result<BTreeMap<ImageId, ImageContent>> {
         let mut records = BTreeMap::new();
         for entry in fs::read_dir(self.records_dir(kind))? {
@@ -365,7 +366,7 @@ impl Store {
         Ok(records)
     }
 
-    /// Whether an image's base file is in its place.
+    /// Whether an image's base file exists.
     pub fn has_base(&self, content: &ImageContent) -> bool {
         fs::metadata(self.base_path(content.digest))
             .is_ok_and(|metadata| metadata.len() == content.size_bytes)
@@ -379,7 +380,7 @@ impl Store {
         Ok(digests)
     }
 
-    /// Everything that a record speaks for.
+    /// Returns the digests of everything that a record references.
     pub fn referenced(&self) -> io::Result<BTreeSet<Digest>> {
         let mut referenced = BTreeSet::new();
         for kind in [Kind::Held, Kind::Wanted] {
@@ -390,7 +391,7 @@ impl Store {
         Ok(referenced)
     }
 
-    /// Every chunk on disk.
+    /// Lists every chunk on disk.
     pub fn chunks(&self) -> io::Result<Vec<Digest>> {
         let mut digests = Vec::new();
         for shard in fs::read_dir(self.dir.join("chunks"))? {
@@ -401,11 +402,11 @@ impl Store {
         Ok(digests)
     }
 
-    /// Removes `candidates` that nothing speaks for, and base files of which no record is left.
+    /// Removes the unreferenced `candidates`, and base files that have no record.
     ///
-    /// The pins are held still all along: an image is pinned until its record is written, so at any
-    /// moment one of the two speaks for its chunks. Base files are listed before the records are read,
-    /// because a base file is placed after its record is written.
+    /// The pins stay locked throughout. An image is pinned until its record is written, so its chunks are
+    /// always protected by one of the two. Base files are listed before the records are read, because a base
+    /// file is placed after its record is written.
     pub fn collect(&self, candidates: &[Digest]) -> io::Result<()> {
         let pins = self.pins();
         let bases = fs::read_dir(self.bases())?.collect::<io::Result<Vec<_>>>()?;
@@ -423,7 +424,7 @@ impl Store {
     }
 }
 
-/// Bytes of an image's manifest.
+/// Size of an image's manifest in bytes.
 pub fn manifest_bytes(content: &ImageContent) -> u64 {
     content.chunk_count() * 32
 }

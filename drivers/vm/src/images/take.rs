@@ -35,16 +35,16 @@ impl From<Refusal> for TakeError {
     }
 }
 
-/// What the bytes are.
+/// The format of the received data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TakenAs {
-    /// A file of a user, in one of several formats.
+    /// A user's file, in one of several formats.
     File,
-    /// A disk as a guest sees it. What the guest wrote to it is no header to go by.
+    /// A disk as a guest sees it. What the guest wrote to it must not be interpreted as a header.
     Disk,
 }
 
-/// What has come in so far. Travels between the stream and the blocking thread that hashes and writes.
+/// The data received so far. It moves between the stream and the blocking thread that hashes and writes.
 struct Intake {
     store: Arc<Store>,
     taken_as: TakenAs,
@@ -60,11 +60,11 @@ impl Intake {
         Self { store, taken_as, whole: Sha256::new(), head: vec![], chunks: vec![], size_bytes: 0 }
     }
 
-    /// Hashes and keeps one chunk.
+    /// Hashes and stores one chunk.
     fn absorb(&mut self, chunk: &[u8], pins: &Pins) -> Result<(), TakeError> {
         if self.chunks.is_empty() {
             self.head = chunk[..chunk.len().min(qcow2::HEADER_BYTES_MAX)].to_vec();
-            // The size is not known yet; whatever else is wrong is wrong already.
+            // The size is not known yet, but all other format errors can be detected already.
             self.format(u64::MAX)?;
         }
         self.whole.update(chunk);
@@ -98,7 +98,7 @@ impl Intake {
         TakeError::Failed(disk_error(DOING, self.store.dir(), error))
     }
 
-    /// Keeps the manifest and says what the image is.
+    /// Stores the manifest and returns the image's description.
     fn finish(&mut self, pins: &Pins) -> Result<ImageContent, TakeError> {
         if self.size_bytes == 0 {
             return Err(Refusal::new("image_empty", "the file is empty").into());
@@ -118,7 +118,7 @@ impl Intake {
     }
 }
 
-/// What the bytes are and how large the disk is that a guest sees; or why they are not taken in.
+/// The data's format and the size of the disk that a guest sees, or why the data is refused.
 fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal> {
     match detect::detect(head) {
         Detected::Iso if file_bytes == u64::MAX => Ok((ImageFormat::Iso, file_bytes)),
@@ -154,7 +154,7 @@ fn format_of(head: &[u8], file_bytes: u64) -> Result<(ImageFormat, u64), Refusal
     }
 }
 
-/// A raw disk whose partitions end behind it.
+/// Rejects a raw disk whose partitions extend beyond its end.
 fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     const TABLE: std::ops::Range<usize> = 446..510;
     let is_partitioned = head.get(510..512) == Some(&[0x55, 0xaa]);
@@ -162,13 +162,13 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     let sectors = |entry: &[u8]| {
         let number =
             |at: usize| entry[at..].first_chunk().map_or(0, |bytes| u64::from(u32::from_le_bytes(*bytes)));
-        // The entry that only protects a GPT may claim the largest disk there is. A boot record of a file system has
-        // its program here, and no flag of one bit.
+        // A GPT's protective entry may claim the largest possible disk. A file system's boot record has code
+        // here instead of a valid boot flag.
         let is_entry = matches!(entry[0], 0 | 0x80) && !matches!(entry[4], 0 | 0xee);
         if is_entry { number(8) + number(12) } else { 0 }
     };
     let gpt = head.get(512..1024).filter(|header| header.starts_with(b"EFI PART"));
-    // Its last sector is the table's copy.
+    // The disk's last sector holds the backup of the table.
     let of_gpt = gpt
         .and_then(|header| header[32..].first_chunk())
         .map_or(0, |last| u64::from_le_bytes(*last).saturating_add(1));
@@ -184,11 +184,11 @@ fn cut_short(head: &[u8], file_bytes: u64) -> Option<Refusal> {
     })
 }
 
-/// Collects the chunks of an image that was not taken in, also when its sender went away in the middle.
+/// Garbage-collects the chunks of a failed import, also if the upload was interrupted.
 struct Leftovers {
     store: Arc<Store>,
     chunks: Vec<Digest>,
-    /// The only lasting holder: with it the chunks are free.
+    /// The only long-lived reference to the pins. Dropping it releases the chunks.
     pins: Arc<Pins>,
 }
 
@@ -277,7 +277,7 @@ impl Images {
     {
         let mut body = std::pin::pin!(body);
         let mut intake = Intake::new(self.store.clone(), taken_as);
-        // One for all chunks: the allocator retains what is freed for some seconds.
+        // Use one buffer for all chunks: the allocator retains freed memory for some seconds.
         let mut buffer = Vec::with_capacity(CHUNK_BYTES as usize);
         let mut received = 0u64;
         while let Some(bytes) = body.next().await {
@@ -287,7 +287,7 @@ impl Images {
                 return Err(Refusal::too_large().into());
             }
             while !bytes.is_empty() {
-                // Only when more follows: the last chunk may end with a footer.
+                // Absorb a chunk only when more data follows: the last chunk may end with a footer.
                 if buffer.len() as u64 == CHUNK_BYTES {
                     (intake, buffer) = absorb(intake, buffer, leftovers).await?;
                 }
@@ -306,7 +306,7 @@ impl Images {
         Ok((content, chunks))
     }
 
-    /// Puts the base file together, has it looked at again, and writes the record.
+    /// Assembles the base file, validates it again, and writes the record.
     async fn place_taken(
         &self,
         image: ImageId,
@@ -328,7 +328,7 @@ impl Images {
                 .map_err(TakeError::Failed)??,
         }
         self.on_disk(DOING, move |store| {
-            // The record first: a base file that no record speaks for may be collected.
+            // Write the record first, because a base file without a record may be garbage-collected.
             store.write_record(Kind::Held, image, &content)?;
             store.place_base(temporary, content.digest)
         })
@@ -337,7 +337,7 @@ impl Images {
     }
 }
 
-/// Returns the chunk's buffer too, emptied.
+/// Stores a chunk, and also returns its emptied buffer.
 async fn absorb(
     mut intake: Intake,
     chunk: Vec<u8>,
@@ -351,7 +351,7 @@ async fn absorb(
     Ok((intake, buffer))
 }
 
-/// Hashing and writing block; the runtime's own threads stay free.
+/// Runs blocking work, such as hashing and writing, off the runtime's own threads.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, TakeError> + Send + 'static,
 ) -> Result<T, TakeError> {

@@ -28,12 +28,12 @@ pub(super) struct Found {
     pub(super) is_held: bool,
 }
 
-/// Whether there is a process, and what state the guest in it is in.
+/// Whether a domain has a process, and the state of the guest in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Running,
     Paused,
-    /// The process is there, the guest in it is dead.
+    /// The process exists, but its guest is dead.
     Dead,
     Off(Off),
 }
@@ -46,7 +46,7 @@ impl State {
         }
     }
 
-    /// Dead is not: its process goes in a moment.
+    /// Whether there is a live guest. A dead one does not count, because its process exits in a moment.
     pub(super) fn has_a_guest(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
     }
@@ -61,7 +61,7 @@ impl State {
     }
 }
 
-/// libvirt's state and reason, in our words.
+/// Converts libvirt's state and reason to a `State`.
 fn state_of(state: sys::virDomainState, reason: i32) -> State {
     let reason = reason as u32;
     match state {
@@ -83,13 +83,13 @@ fn state_of(state: sys::virDomainState, reason: i32) -> State {
     }
 }
 
-/// Whether a domain is paused by a call of ours. A guest with ports starts so, until it is connected.
+/// Whether this driver has paused the domain. A guest with ports starts paused, until it is connected.
 fn is_held(state: sys::virDomainState, reason: i32) -> bool {
     state == sys::VIR_DOMAIN_PAUSED
         && [sys::VIR_DOMAIN_PAUSED_USER, sys::VIR_DOMAIN_PAUSED_MIGRATION].contains(&(reason as u32))
 }
 
-/// Turns "there is none" into `None`.
+/// Turns libvirt's "not found" error into `None`.
 fn there<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Ok(found) => Ok(Some(found)),
@@ -129,13 +129,13 @@ fn found(domain: &Domain) -> Result<Found, Error> {
 /// The domain of a VM, whoever made it.
 pub(super) fn find(connect: &Connect, vm: VmId) -> Result<Option<Found>, Error> {
     match lookup(connect, vm)? {
-        // It may end between the two calls.
+        // The domain may disappear between the two calls.
         Some(domain) => there(found(&domain)),
         None => Ok(None),
     }
 }
 
-/// What a domain means to the agent.
+/// Converts a domain into a fact for the agent.
 fn fact(name: &str, found: &Found) -> Fact {
     match &found.record {
         Ok(record) => Fact::Vm(VmFact {
@@ -162,7 +162,7 @@ fn fact(name: &str, found: &Found) -> Fact {
     }
 }
 
-/// The fact of one VM; none when nothing of it is here.
+/// The fact of one VM, or `None` if nothing of it is on this node.
 pub(super) fn fact_of(connect: &Connect, vm: VmId) -> Result<Option<Fact>, Error> {
     Ok(find(connect, vm)?.map(|found| fact(&domain_name(vm), &found)))
 }
@@ -194,23 +194,23 @@ pub(super) fn write_record(connect: &Connect, record: &Record) -> Result<(), Err
     domain.set_metadata(kind, Some(&record.element()), Some(PREFIX), Some(NAMESPACE), flags).map(drop)
 }
 
-/// Defines the domain again. One that runs takes it at its next start.
+/// Redefines the domain. A running one uses the new definition at its next start.
 pub(super) fn define(connect: &Connect, xml: &str) -> Result<(), Error> {
     let domain = Domain::define_xml(connect, xml)?;
-    // A server that was restarted starts nothing by itself: only the state says what runs where.
+    // A restarted server starts nothing by itself: only the state decides what runs where.
     domain.set_autostart(false).map(drop)
 }
 
-/// Whether a guest begins at once.
+/// Whether a guest starts running immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Start {
     Running,
-    /// Until it is connected.
+    /// The guest stays paused until it is connected.
     Paused,
 }
 
-/// Starts it, then writes down that it runs. In this order: a record that says "running" on a domain
-/// that was not started yet would read as a crash.
+/// Starts the domain, then records that it runs. In the other order, a record of "running" on a domain that
+/// has not started yet would read as a crash.
 pub(super) fn start(connect: &Connect, record: &Record, as_what: Start) -> Result<(), Error> {
     let flags = match as_what {
         Start::Running => 0,
@@ -228,14 +228,14 @@ pub(super) fn suspend(connect: &Connect, vm: VmId) -> Result<(), Error> {
     expect(connect, vm)?.suspend().map(drop)
 }
 
-/// For a guest that has arrived and is to stay paused; it runs for an instant. QEMU activates the disks of an arrival only when
-/// it is resumed, and before version 10 aborts if it is to send a guest whose disks are inactive.
+/// Briefly resumes a migrated guest that is to stay paused. QEMU activates an incoming guest's disks only on
+/// resume, and before version 10 it aborts when it migrates a guest whose disks are inactive.
 pub(super) fn activate_disks(connect: &Connect, vm: VmId) -> Result<(), Error> {
     let domain = expect(connect, vm)?;
     domain.resume().and_then(|_| domain.suspend()).map(drop)
 }
 
-/// The devices that a running guest has, with everything else.
+/// Returns the live XML of a running guest, which includes its devices.
 pub(super) fn xml(connect: &Connect, vm: VmId) -> Result<String, Error> {
     expect(connect, vm)?.get_xml_desc(0)
 }
@@ -244,7 +244,7 @@ pub(super) fn attach(connect: &Connect, vm: VmId, device: &str) -> Result<(), Er
     expect(connect, vm)?.attach_device_flags(device, sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE).map(drop)
 }
 
-/// Asks the guest to let go of it, and waits for some seconds.
+/// Asks the guest to release a device, and waits for a few seconds.
 pub(super) fn detach(connect: &Connect, vm: VmId, device: &str) -> Result<(), Error> {
     expect(connect, vm)?.detach_device_flags(device, sys::VIR_DOMAIN_DEVICE_MODIFY_LIVE).map(drop)
 }
@@ -259,7 +259,7 @@ pub(super) fn set_tpm_passphrase(connect: &Connect, vm: VmId, passphrase: &[u8])
     Secret::define_xml(connect, &tpm_secret(vm), 0)?.set_value(passphrase, 0)
 }
 
-/// Most VMs have none, and a libvirtd may have no driver for secrets.
+/// Removes the VM's TPM secret. Most VMs have none, and a libvirtd may have no driver for secrets.
 pub(super) fn forget_tpm_passphrase(connect: &Connect, vm: VmId) -> Result<(), Error> {
     Secret::lookup_by_uuid(connect, vm.0).map_or(Ok(()), |secret| secret.undefine())
 }
@@ -272,7 +272,8 @@ pub(super) fn disk_bytes(connect: &Connect, vm: VmId, target: &str) -> Result<u6
 /// Tells the guest that its disk is larger.
 pub(super) fn grow(connect: &Connect, vm: VmId, target: &str, alias: &str, bytes: u64) -> Result<(), Error> {
     let domain = expect(connect, vm)?;
-    // QEMU learns the new size when it reconnects, and it does that when it reads: a guest may not for hours.
+    // Force a read: QEMU learns the new size only when it reconnects, which happens on a read, and a guest
+    // may not read for hours.
     let read = format!("qemu-io -d {alias} \"read 0 512\"");
     domain.qemu_monitor_command(&read, sys::VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP)?;
     domain.block_resize(target, bytes, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES).map(drop)
@@ -283,12 +284,13 @@ pub(super) fn power_button(connect: &Connect, vm: VmId) -> Result<(), Error> {
     let Some(domain) = lookup(connect, vm)? else { return Ok(()) };
     match domain.shutdown_flags(sys::VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN) {
         Err(error) if error.code() != ErrorNumber::OperationInvalid => Err(error),
-        // Not running any more.
+        // The VM is not running any more.
         _ => Ok(()),
     }
 }
 
-/// Does nothing without a guest agent. `virDomainShutdownFlags` would block for up to a minute.
+/// Asks the guest agent, if there is one, to shut down. `virDomainShutdownFlags` would block for up to a
+/// minute.
 pub(super) fn ask_agent_to_shut_down(connect: &Connect, vm: VmId) -> Result<(), Error> {
     const TIMEOUT_S: i32 = 2;
     if let Some(domain) = lookup(connect, vm)? {
@@ -298,7 +300,7 @@ pub(super) fn ask_agent_to_shut_down(connect: &Connect, vm: VmId) -> Result<(), 
     Ok(())
 }
 
-/// Ends the process, if there is one.
+/// Kills the domain's process, if there is one.
 pub(super) fn destroy(connect: &Connect, vm: VmId) -> Result<(), Error> {
     let Some(domain) = lookup(connect, vm)? else { return Ok(()) };
     match domain.destroy() {
@@ -307,7 +309,7 @@ pub(super) fn destroy(connect: &Connect, vm: VmId) -> Result<(), Error> {
     }
 }
 
-/// Forgets the domain, if it is there.
+/// Undefines the domain, if it exists.
 pub(super) fn undefine(connect: &Connect, vm: VmId) -> Result<(), Error> {
     let Some(domain) = lookup(connect, vm)? else { return Ok(()) };
     let flags = sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE
@@ -317,7 +319,7 @@ pub(super) fn undefine(connect: &Connect, vm: VmId) -> Result<(), Error> {
     there(domain.undefine_flags(flags)).map(drop)
 }
 
-/// What a running VM has used, but for its network: libvirt does not see it.
+/// A running VM's resource usage, except for its network, which libvirt does not see.
 pub(super) fn stats(connect: &Connect, vm: VmId) -> Result<VmStats, Error> {
     let domain = expect(connect, vm)?;
     let info = domain.get_info()?;

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use virt::{connect::Connect, error::Error};
 use virt_sys as sys;
 
-/// Something happened at libvirt.
+/// An event from libvirt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wake {
     /// A domain's state changed.
@@ -24,7 +24,7 @@ pub(super) enum Wake {
     Closed,
 }
 
-/// Starts the event loop once; before the first connection, as libvirt demands.
+/// Starts the event loop once. libvirt requires this before the first connection.
 pub(super) fn start_loop() -> Result<(), String> {
     static STARTED: OnceLock<Result<(), String>> = OnceLock::new();
     STARTED
@@ -57,7 +57,7 @@ pub(super) struct Registration {
     lifecycle: c_int,
 }
 
-/// Asks a connection for its events.
+/// Subscribes to a connection's events.
 pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<Registration, Error> {
     let opaque = || Box::into_raw(Box::new(wakes.clone())).cast::<c_void>();
     let domain_opaque = opaque();
@@ -108,8 +108,8 @@ pub(super) fn register(connect: &Connect, wakes: &mpsc::Sender<Wake>) -> Result<
     Ok(Registration { lifecycle })
 }
 
-/// Ends the callbacks; the connection can be closed afterwards. Failure is of no use to anyone: the
-/// connection is given up anyway.
+/// Deregisters the callbacks, after which the connection can be closed. Errors are ignored, because the
+/// connection is being dropped anyway.
 pub(super) fn deregister(connect: &Connect, registration: &Registration) {
     // SAFETY: the connection is still open, and the id is one that it gave out.
     #[allow(unsafe_code)]

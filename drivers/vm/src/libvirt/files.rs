@@ -53,7 +53,7 @@ impl Files {
         Self { vms: config.dir.join("vms"), run: config.run_dir.clone(), bases: config.bases.clone() }
     }
 
-    /// Makes the directories and finds out how the disk below them can be used.
+    /// Creates the directories, and determines the cache mode that their file system supports.
     pub(super) fn prepare_server(&self) -> Result<DiskCache, DriverError> {
         let doing = "preparing the directories of VMs";
         let failed =
@@ -74,7 +74,8 @@ impl Files {
         cache_of(&self.vms).map_err(failed)
     }
 
-    /// Those that an earlier release made could be read by everybody on the server.
+    /// Restricts access to the disks. Those that an earlier release created were readable by everybody on the
+    /// server.
     fn close_disks(&self) -> io::Result<()> {
         for vm in self.vms()? {
             for epoch in self.epochs(vm)? {
@@ -117,7 +118,7 @@ impl Files {
         self.run.join(format!("{vm}.sock"))
     }
 
-    /// Has every file of the instance in its place. Carried out twice, it changes nothing.
+    /// Ensures that every file of the instance is in place. Idempotent.
     pub(super) async fn prepare(&self, order: &EnsureVm) -> Result<(), DriverError> {
         let doing = format!("preparing the disk of VM {}", order.vm);
         let (files, wanted) = (self.clone(), order.clone());
@@ -158,7 +159,8 @@ impl Files {
         fs::rename(link, path)
     }
 
-    /// User data often has passwords. Every start writes the seed again. AppArmor lets libvirt inspect only `*.img` here.
+    /// Path of the cloud-init seed, which is kept in memory because user data often contains passwords. Every
+    /// start rewrites it. AppArmor lets libvirt inspect only `*.img` here.
     fn seed_in_memory(&self, vm: VmId, epoch: Epoch) -> PathBuf {
         self.run.join(format!("{vm}-{}.seed.img", epoch.0))
     }
@@ -174,7 +176,7 @@ impl Files {
         links.filter(|link| Some(link) != cd.as_ref()).try_for_each(fs::remove_file)
     }
 
-    /// The same for a guest that runs.
+    /// Links the image in the CD drive of a running guest.
     pub(super) async fn prepare_cd(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
         let (files, order) = (self.clone(), order.clone());
         let linked = tokio::task::spawn_blocking(move || files.link_cd(&order)).await;
@@ -202,7 +204,7 @@ impl Files {
         placed.await.expect("renaming does not panic").map_err(|error| disk_error(doing, &error))
     }
 
-    /// The epochs that a VM has files of here.
+    /// The epochs for which a VM has files on this node.
     pub(super) fn epochs(&self, vm: VmId) -> io::Result<Vec<Epoch>> {
         let names = names(&self.vm_dir(vm))?;
         Ok(names.iter().filter_map(|name| name.parse().ok().map(Epoch)).collect())
@@ -232,7 +234,7 @@ impl Files {
     }
 }
 
-/// The VM was given a larger disk while its guest was off.
+/// Grows the overlay if the VM was given a larger disk while its guest was off.
 async fn grow_overlay(doing: &str, disk: &RootDisk, overlay: &Path) -> Result<(), DriverError> {
     let has = qcow2_size(overlay).map_err(|error| disk_error(doing, &error))?;
     if has >= disk.size_bytes {

@@ -24,9 +24,9 @@ use crate::{
 
 const FREEZE: &str = "guest-freeze";
 const THAW: &str = "guest-thaw";
-/// The extension of a marker, whose name is the VM's id.
+/// The extension of a freeze marker file, whose name is the VM's id.
 const MARKER: &str = "frozen";
-/// Between two attempts to thaw a guest whose agent or libvirtd does not answer.
+/// Delay between attempts to thaw a guest whose agent or libvirtd does not respond.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 fn start(config: &HypervisorConfig, mode: &str, vm: VmId) -> io::Result<Child> {
@@ -60,7 +60,7 @@ pub(super) fn thaw_abandoned(config: &HypervisorConfig) {
     }
 }
 
-/// Fails if another process holds the marker, or has just removed it.
+/// Locks the marker. Fails if another process holds it, or has just removed it.
 fn lock(file: fs::File, marker: &Path) -> io::Result<fs::File> {
     flock(&file, FlockOperation::NonBlockingLockExclusive)?;
     let is_same = fs::metadata(marker)?.ino() == file.metadata()?.ino();
@@ -87,7 +87,7 @@ struct Agent<'a> {
 }
 
 impl Agent<'_> {
-    /// With a connection of its own: libvirtd may have restarted since the last call.
+    /// Uses its own connection, because libvirtd may have restarted since the last call.
     fn with_domain<T>(
         &self,
         call: impl FnOnce(&Domain) -> Result<T, virt::error::Error>,
@@ -98,7 +98,7 @@ impl Agent<'_> {
         result
     }
 
-    /// None: the agent is absent, refused the command, or did not answer in time.
+    /// Returns `None` if the agent is absent, refused the command, or did not respond in time.
     fn request(&self, command: &str, within: Duration) -> Option<Value> {
         let (request, seconds) = (json!({ "execute": command }), i32::try_from(within.as_secs()).ok()?);
         let answer = self.with_domain(|domain| domain.qemu_agent_command(&request.to_string(), seconds, 0));
@@ -126,7 +126,7 @@ impl Agent<'_> {
         let _lock = lock(scp_host::file::create_private(marker)?, marker)?;
         let count = self.request("guest-fsfreeze-freeze", FREEZE_MAX).and_then(|count| count.as_u64());
         let was_released = count.is_some_and(|count| count > 0) && print(FROZEN) && wait_for_release();
-        // Also after a failed freeze: it may still finish in the guest.
+        // Thaw after a failed freeze too: the freeze may still finish in the guest.
         let thawed = self.thaw(Some(instance));
         let removed = fs::remove_file(marker);
         if was_released && thawed == count {
@@ -135,7 +135,8 @@ impl Agent<'_> {
         removed
     }
 
-    /// Repeats until the guest is thawed or off. Returns the number of file systems, if the first attempt thawed them.
+    /// Retries until the guest is thawed or off. Returns the number of thawed file systems, if the first
+    /// attempt succeeded.
     fn thaw(&self, instance: Option<u32>) -> Option<u64> {
         let thaw = || self.request("guest-fsfreeze-thaw", AGENT_TIMEOUT).and_then(|count| count.as_u64());
         let (first, instance) = (thaw(), instance.or_else(|| self.instance().ok().flatten()));
@@ -149,7 +150,8 @@ impl Agent<'_> {
     }
 }
 
-/// Returns whether `scpd` still reads. `println!` would panic before the thaw if it does not.
+/// Prints a line, and returns whether `scpd` is still reading. If it is not, `println!` would panic before
+/// the thaw.
 fn print(line: &str) -> bool {
     writeln!(io::stdout(), "{line}").is_ok()
 }

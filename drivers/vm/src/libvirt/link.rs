@@ -19,16 +19,18 @@ use virt::{connect::Connect, error::Error};
 use super::events::{self, Registration, Wake};
 use crate::DriverError;
 
-/// Starting a guest occupies one for about half a second; the others keep answering.
+/// Number of threads. Starting a guest occupies one for about half a second, while the others keep serving
+/// calls.
 const THREADS: usize = 4;
-/// Callers wait beyond this many calls: an agent has one op a VM in progress.
+/// Maximum number of queued calls, beyond which callers wait. The agent has at most one op per VM in
+/// progress.
 const JOBS_MAX: usize = 256;
-/// A libvirtd that is silent for 4 × 5 s is given up.
+/// Keepalive interval. A libvirtd that is silent for 4 × 5 s counts as dead.
 const KEEPALIVE_SECONDS: i32 = 5;
 const KEEPALIVE_COUNT: u32 = 3;
 
-/// Opening a connection to a hanging libvirtd has no keepalive yet. Longer than any call takes that is
-/// in progress at all: a guest with much memory on a slow disk starts within a minute.
+/// Timeout of a call, needed because opening a connection to a hung libvirtd has no keepalive yet. It exceeds
+/// any call that makes progress: even a guest with much memory on a slow disk starts within a minute.
 const CALL_MAX: Duration = Duration::from_secs(120);
 
 type Job = Box<dyn FnOnce(&Shared) + Send>;
@@ -71,7 +73,7 @@ struct Shared {
     uri: String,
     wakes: mpsc::Sender<Wake>,
     events: Mutex<Option<Session>>,
-    /// The connections without a call.
+    /// The connections that are not in use.
     idle: Mutex<Vec<Session>>,
 }
 
@@ -91,7 +93,7 @@ impl Shared {
             return Ok(());
         }
         *slot = None;
-        // The others have ended too, although they may not have noticed yet.
+        // The idle connections are dead too, although they may not have noticed yet.
         lock(&self.idle).clear();
         let mut session = Session::open(&self.uri)?;
         session.registration = Some(events::register(&session.connect, &self.wakes)?);
@@ -127,8 +129,8 @@ impl Link {
         Ok(Self { jobs })
     }
 
-    /// Runs `work` with a connection on one of the threads. Given up by the caller it still runs to its
-    /// end, some time: every step is such that it may.
+    /// Runs `work` with a connection on one of the threads. If the caller gives up, the work still runs to
+    /// completion eventually, and every step must be safe for that.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         doing: &str,

@@ -35,14 +35,15 @@ const LIBVIRT_SOCKET: &str = "/run/libvirt/libvirt-sock";
 /// How often the destination checks whether QEMU has opened its taps.
 const START_POLL: Duration = Duration::from_millis(50);
 
-/// The last migration that each VM was sent in. A sender ends with this process, so nothing of it is read back.
+/// The last outgoing migration of each VM. Migrations end with this process, so none is restored after a
+/// restart.
 #[derive(Default)]
 pub(super) struct Senders(Mutex<BTreeMap<VmId, Sending>>);
 
 struct Sending {
     epoch: Epoch,
     run: watch::Receiver<MigrationRun>,
-    /// Dropping it aborts.
+    /// Dropping this sender aborts the migration.
     _abort: oneshot::Sender<()>,
 }
 
@@ -55,7 +56,8 @@ impl Senders {
         self.lock().iter().map(|(vm, it)| fact(*vm, it.epoch, it.run.borrow().clone())).collect()
     }
 
-    /// Returns when the VM is not being sent. libvirt would refuse most calls on it until then.
+    /// Aborts the VM's outgoing migration, and waits for it to end. Until then libvirt would reject most
+    /// calls on the VM.
     pub(super) async fn abort(&self, vm: VmId) {
         let run = self.lock().remove(&vm).map(|sending| sending.run);
         if let Some(mut run) = run {
@@ -116,7 +118,8 @@ impl Libvirt {
         Ok(MigrationRun::Receiving)
     }
 
-    /// Moving a tap takes tens of milliseconds, which would otherwise be part of the guest's pause.
+    /// Connects the taps as soon as QEMU has opened them. Moving a tap takes tens of milliseconds, which
+    /// would otherwise add to the guest's pause.
     fn connect_when_started(&self, vm: VmId, epoch: Epoch) {
         let (link, connections) = (Arc::downgrade(&self.link), self.config.connections.clone());
         tokio::spawn(async move {
@@ -131,7 +134,8 @@ impl Libvirt {
         });
     }
 
-    /// Connects a guest that was migrated here while it is resumed. It need not wait: what it sends too early is dropped.
+    /// Connects the taps of a migrated guest while it is being resumed. The resume need not wait, because
+    /// packets sent too early are just dropped.
     pub(super) async fn connect_arrival(
         &self,
         order: &EnsureVm,
@@ -174,7 +178,7 @@ impl Libvirt {
         if guest_agent::is_frozen(&self.config, vm) {
             return Err(DriverError::retryable(doing, "its file systems are frozen for a snapshot"));
         }
-        // Not synced: a power cut also ends the guest.
+        // The marker is not synced, because a power cut also ends the guest.
         scp_host::file::write_private(&marker, epoch.0.to_string())
             .map_err(|error| disk_error(&doing, &error))?;
         let identity = self.config.dir.with_file_name("identity");

@@ -68,9 +68,10 @@ use files::Files;
 use link::Link;
 use vm::Target;
 
-/// Hints wait here; one that does not fit is lost, and found by the next observation.
+/// Capacity of the event queue. An event that does not fit is dropped, and the next observation makes up for
+/// it.
 const EVENTS_MAX: usize = 256;
-/// Between two attempts to reach a libvirtd that went away.
+/// Delay between attempts to reconnect to libvirtd.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The hypervisor of a server, through libvirt.
@@ -81,12 +82,13 @@ pub struct Libvirt {
     server: Server,
     consoles: Consoles,
     senders: migrate::Senders,
-    /// Shared by freezes that are starting, and may have no marker yet.
+    /// Held in shared mode by freezes that are starting, and may have no marker file yet.
     freezing: tokio::sync::RwLock<()>,
     processor: tokio::sync::OnceCell<Processor>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
-    /// One lock a VM with an op in progress: the driver keeps the order even if its caller does not.
+    /// One lock per VM with an op in progress, so that the driver keeps ops in order even if its caller does
+    /// not.
     turns: Mutex<BTreeMap<VmId, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -154,7 +156,7 @@ impl Libvirt {
         turns.get(&vm).is_some_and(|lock| lock.strong_count() > 0)
     }
 
-    /// Files of VMs that libvirt knows nothing of, unless an op on them is in progress.
+    /// Returns facts for the files of VMs that libvirt does not know, unless an op on them is in progress.
     async fn leftovers(&self, doing: &str) -> Result<Vec<Fact>, DriverError> {
         let files = self.files.clone();
         let vms = tokio::task::spawn_blocking(move || files.vms()).await.expect("listing does not panic");
@@ -185,14 +187,14 @@ async fn tell(link: Weak<Link>, mut woken: mpsc::Receiver<Wake>, facts: mpsc::Se
             Wake::Closed => look_again(&link, doing).await,
         };
         match told {
-            // The receiver may be gone, or full: it is a hint.
+            // The receiver may be gone or full, which is fine for a hint.
             Ok(told) => told.into_iter().for_each(|fact| drop(facts.try_send(fact))),
             Err(error) => tracing::debug!(%error, "a hint of libvirt came to nothing"),
         }
     }
 }
 
-/// After libvirtd went away: everything, as soon as it is back.
+/// Observes everything again as soon as libvirtd is back after an outage.
 async fn look_again(link: &Weak<Link>, doing: &str) -> Result<Vec<Fact>, DriverError> {
     tracing::warn!("the connection to libvirt ended; guests go on running");
     loop {
@@ -261,7 +263,7 @@ impl Driver for Libvirt {
         facts.extend(self.senders.facts());
         let accelerator = self.server.accelerator;
         let read = || self.link.run(doing, move |connect| processor::read(connect, accelerator));
-        // Without it, guests run and cannot move live.
+        // Without the processor fact, guests still run but cannot migrate live.
         facts.extend(self.processor.get_or_try_init(read).await.ok().cloned().map(Fact::Processor));
         Ok(facts)
     }
@@ -292,7 +294,7 @@ impl Hypervisor for Libvirt {
         let failed = |why: String| ConsoleError::Failed { vm, why };
         let files = self.files.clone();
         let read = tokio::task::spawn_blocking(move || {
-            // The newest placement's.
+            // Use the log of the newest placement.
             let Some(epoch) = files.epochs(vm)?.into_iter().max() else { return Ok(None) };
             console::log_tail(&files.console_log(vm, epoch), bytes_max).map(Some)
         });

@@ -25,16 +25,17 @@ use crate::{
     seed::mac_text,
 };
 
-/// A head lets go of a guest that asks for nothing within a tenth of it.
+/// How long the guest is paused for a resize. A head disconnects an idle guest within a tenth of this time.
 const AT_REST: Duration = Duration::from_millis(100);
-/// QEMU needs several reads to notice that its connection has ended, and to make a new one.
+/// Number of retries when growing a disk. QEMU needs several reads to notice that its connection has ended,
+/// and to reconnect.
 const GROW_RETRIES: u32 = 20;
 
-/// What a running guest has of what can come and go.
+/// The hot-pluggable devices of a running guest.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Devices {
     volumes: BTreeMap<ResourceId, Disk>,
-    /// Taps by hardware addresses.
+    /// Taps, keyed by MAC address.
     cards: BTreeMap<String, String>,
     /// Names of all disks.
     targets: BTreeSet<String>,
@@ -45,11 +46,11 @@ struct Devices {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Disk {
     target: String,
-    /// Its name for QEMU.
+    /// The disk's name in QEMU.
     alias: String,
 }
 
-/// What is read of one device.
+/// The parsed fields of one device.
 #[derive(Default)]
 struct Part {
     disk: Disk,
@@ -68,7 +69,7 @@ impl Part {
             "alias" => self.disk.alias = value("name")?.unwrap_or_default(),
             "source" => self.file = value("file")?.map(PathBuf::from),
             "mac" => self.mac = value("address")?,
-            // A volume is known by where its head listens.
+            // A volume is identified by its head's socket.
             "host" => {
                 let socket = value("socket")?;
                 let dir =
@@ -110,7 +111,7 @@ fn devices(xml: &str) -> Result<Devices, quick_xml::Error> {
 }
 
 impl Libvirt {
-    /// Gives a running guest the devices that it is to have.
+    /// Hot-plugs the wanted devices into a running guest.
     pub(super) async fn plug(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
         let root = match &order.root {
             Root::Volume(disk) => Some(*disk),
@@ -159,7 +160,7 @@ impl Libvirt {
         devices(&xml).map_err(|error| DriverError::retryable(doing, error))
     }
 
-    /// Takes away what the guest is not to have any more.
+    /// Unplugs the devices that the guest should no longer have.
     async fn unplug(
         &self,
         doing: &str,
@@ -200,14 +201,15 @@ impl Libvirt {
         })
     }
 
-    /// A disk that is large enough already is left as it is.
+    /// Grows a running guest's disk, unless it is already large enough.
     async fn grow(&self, doing: &str, order: &EnsureVm, disk: &Disk, bytes: u64) -> Result<(), DriverError> {
         let (vm, Disk { target, alias }) = (order.vm, disk.clone());
         let of = target.clone();
         if self.link.run(doing, move |connect| domain::disk_bytes(connect, vm, &of)).await? >= bytes {
             return Ok(());
         }
-        // The guest's connection ends while it asks for nothing: it notices nothing.
+        // Pause the guest, so that its disk connection ends with no requests in flight, and it notices
+        // nothing.
         self.link.run(doing, move |connect| domain::suspend(connect, vm)).await?;
         tokio::time::sleep(AT_REST).await;
         self.link.run(doing, move |connect| domain::resume(connect, vm)).await?;

@@ -9,7 +9,7 @@ use virt_sys as sys;
 
 use crate::probe::Accelerator;
 
-/// What an XML document of libvirt says about processors.
+/// The processor details in a libvirt XML document.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Described {
     model: String,
@@ -39,8 +39,9 @@ pub(super) fn read(connect: &Connect, accelerator: Accelerator) -> Result<Proces
     })
 }
 
-/// An invariant TSC forbids migration, and guests with nested virtualisation get the host's processor. Debian 12's QEMU
-/// emulates `pcommit`, which no processor has and which Debian 13's QEMU has dropped.
+/// Whether a CPU feature can be given to migratable guests. An invariant TSC forbids migration, and guests
+/// with nested virtualisation get the host's processor. Debian 12's QEMU emulates `pcommit`, which no
+/// processor has and which Debian 13's QEMU has dropped.
 fn is_portable(feature: &str) -> bool {
     const OF_SVM: &str = "svm npt lbrv svm-lock nrip-save tsc-scale vmcb-clean flushbyasid decodeassists pause-filter \
         pfthreshold avic v-vmsave-vmload vgif vnmi svme-addr-chk";
@@ -49,7 +50,7 @@ fn is_portable(feature: &str) -> bool {
         && OF_SVM.split_whitespace().all(|it| it != feature)
 }
 
-/// Reads as much as is well-formed.
+/// Parses as much of the XML as is well-formed.
 fn parse(xml: &str) -> Described {
     let (mut reader, mut found) = (Reader::from_str(xml), Described::default());
     loop {

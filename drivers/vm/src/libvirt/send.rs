@@ -43,19 +43,23 @@ use crate::{
 
 /// QEMU stops the guest when it can send the rest within this many milliseconds.
 const DOWNTIME_MS: u64 = 50;
-/// Until the first byte: the destination starts QEMU meanwhile, which takes a busy server more than a minute. The guest runs.
+/// Time allowed until the first byte. The destination starts QEMU meanwhile, which takes a busy server more
+/// than a minute. The guest keeps running.
 const START_WITHIN: Duration = Duration::from_secs(300);
-/// The longest time without a byte. The guest may be paused for so long.
+/// Maximum time without any data transferred. The guest may be paused for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// What an emulated guest gets in addition. Its [odd memory size](crate::domain_xml) makes QEMU collect changed pages one by one,
-/// and send nothing meanwhile: from 1 to more than 5 s for each GiB were measured.
+/// Additional silence allowed for an emulated guest. Its [odd memory size](crate::domain_xml) makes QEMU
+/// collect changed pages one by one, and send nothing meanwhile: from 1 to more than 5 s for each GiB were
+/// measured.
 const EMULATED_SILENCE_MS_PER_MIB: u64 = 15;
-/// QEMU slows a busy guest down by a tenth in every other pass, so it is at its slowest before this many.
+/// Maximum number of passes over the memory. QEMU throttles a busy guest by a further tenth in every other
+/// pass, so it reaches its slowest before this.
 const PASSES_MAX: u64 = 30;
 /// How long libvirt has to resume the guest after the relay was cut.
 const CUT_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(2);
-/// The guest is paused meanwhile, and would lose only idle connections.
+/// Timeout for sending the guest's tracked connections. The guest is paused meanwhile, and would lose only
+/// idle connections.
 const CONNECTIONS_WITHIN: Duration = Duration::from_millis(300);
 
 pub(super) struct Sender {
@@ -67,7 +71,8 @@ pub(super) struct Sender {
     pub(super) connections: Arc<dyn Connections>,
 }
 
-/// A connection that is closed with its last user. That blocks and needs the relay, so no task may own one.
+/// A connection that is closed when its last user drops it. Closing blocks and needs the relay, so no task
+/// may own one.
 struct Connection(Connect);
 
 impl Drop for Connection {
@@ -79,7 +84,7 @@ impl Drop for Connection {
 type Outcome = Result<(), String>;
 
 impl Sender {
-    /// Returns when the guest is sent, or is not going to be.
+    /// Runs the migration, and returns when it has succeeded or failed.
     pub(super) async fn run(self, abort: impl Future<Output = ()>) -> MigrationRun {
         let dir = Directory::of(self.order.epoch);
         let outcome = self.send(&dir, abort).await;
@@ -128,14 +133,16 @@ impl Sender {
             () = abort => "it was cancelled",
             never = relays => never,
         };
-        // The relays are cut now. libvirt may have got its last answer just before.
+        // The relays are cut now, but libvirt may have got its last answer just before, so wait for its
+        // result.
         match timeout(CUT_WITHIN, migrated).await {
             Ok(Ok(Ok(()))) => Ok(()),
             _ => Err(why.into()),
         }
     }
 
-    /// libvirt's call blocks for as long as the migration takes, so it has a thread and connections of its own.
+    /// Starts the migration on its own thread with its own connections, because libvirt's call blocks until
+    /// it ends.
     fn start(
         &self,
         dir: &Directory,
@@ -168,7 +175,7 @@ impl Sender {
     }
 }
 
-/// For a broken stream, libvirt names only the symptom in the source's QEMU.
+/// Explains a migration error. For a broken stream, libvirt names only the symptom in the source's QEMU.
 fn explain(error: &Error) -> String {
     match error.code() {
         ErrorNumber::OperationFailed => format!("the transfer was interrupted: {}", error.message()),
@@ -204,10 +211,12 @@ fn qemu_process(vm: VmId) -> Option<String> {
     String::from_utf8_lossy(&fs::read(&file).ok()?).contains(&domain_name(vm)).then_some(file)
 }
 
-/// Returns sooner than libvirt's call, which takes some tenths of a second to clean up; or never.
+/// Returns once the guest has arrived, which is tenths of a second before libvirt's call finishes its
+/// cleanup. It may never return.
 ///
-/// libvirt resumes the source only if the destination has failed, or its answer was lost with their connection. So a guest whose
-/// process has ended did not run again if that same connection shows afterwards that the destination has finished.
+/// libvirt resumes the source only if the destination has failed, or its response was lost with their
+/// connection. So if the source process has exited, and that same connection then shows that the destination
+/// has finished, the source never ran again.
 async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Receiver<Weak<Connection>>) {
     if let Some((process, destination)) = process.zip(destination.await.ok()) {
         let has_ended = || match fs::read(&process) {

@@ -32,22 +32,24 @@ use crate::{
     relay::Directory,
 };
 
-/// A guest in early boot ignores the power button: it is pressed again.
+/// Interval at which the power button is pressed again, because a guest in early boot ignores it.
 const POWER_BUTTON_PAUSE: Duration = Duration::from_secs(3);
-/// A request to the guest agent occupies one of the few libvirt threads, so it is repeated less often.
+/// Interval between requests to the guest agent. It is long because each occupies one of the few libvirt
+/// threads.
 const AGENT_PAUSE: Duration = Duration::from_secs(30);
-/// How often a stopping guest is looked at.
+/// Interval at which a stopping guest is polled.
 const STOP_POLL: Duration = Duration::from_millis(200);
-/// Together longer than the second that QEMU waits before it tries a disk's socket again.
+/// Number of attempts to resume. Together they outlast the second that QEMU waits before it retries a disk's
+/// socket.
 const RESUME_TRIES: u32 = 15;
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
-/// Where libvirt looks for it.
+/// The directory in which libvirt looks for UEFI firmware.
 const UEFI: &str = "/usr/share/qemu/firmware";
-/// libvirt creates a TPM with it.
+/// The program with which libvirt creates a TPM.
 const SWTPM_SETUP: &str = "/usr/bin/swtpm_setup";
 
-/// Which instance an op is about.
+/// Identifies the instance that an op is about.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target {
     pub(super) vm: VmId,
@@ -105,7 +107,8 @@ impl Libvirt {
         self.told(&doing, order.vm).await
     }
 
-    /// The record keeps its definition: a paused guest cannot release a device, so its devices change when it is resumed.
+    /// Pauses the guest. The record keeps its definition, because a paused guest cannot release a device, so
+    /// its devices change when it is resumed.
     async fn pause(&self, doing: &str, order: &EnsureVm) -> Result<(), DriverError> {
         let vm = order.vm;
         let Some((record, state)) = self.find_own(doing, vm).await? else { return Ok(()) };
@@ -115,7 +118,8 @@ impl Libvirt {
         self.write(doing, Record { generation: record.generation.max(order.generation), ..record }).await
     }
 
-    /// QEMU connects to a new head in the background, and pauses the guest again until it has.
+    /// Resumes the guest, with retries. QEMU connects to a new head in the background, and pauses the guest
+    /// again until it has.
     async fn resume(&self, doing: &str, vm: VmId) -> Result<(), DriverError> {
         for _ in 0..RESUME_TRIES {
             self.link.run(doing, move |connect| domain::resume(connect, vm)).await?;
@@ -127,8 +131,8 @@ impl Libvirt {
         Ok(())
     }
 
-    /// Gives a guest that runs the devices that it is to have now, and takes note of the generation. Reboots are not taken
-    /// over: the guest has not made them yet.
+    /// Gives a running guest its wanted devices, and records the generation. The reboot count is not updated,
+    /// because the guest has not rebooted yet.
     async fn adopt(&self, doing: &str, order: &EnsureVm, record: Record) -> Result<(), DriverError> {
         let noted = Record {
             generation: record.generation.max(order.generation),
@@ -139,7 +143,7 @@ impl Libvirt {
         };
         if noted.definition != record.definition {
             self.plug(doing, order).await?;
-            // For the next start.
+            // Update the definition for the next start.
             let taps = self.config.connections.taps(order.vm).await?;
             self.define(doing, order, &noted, &taps).await?;
         }
@@ -152,7 +156,7 @@ impl Libvirt {
         self.run(doing, record).await
     }
 
-    /// Everything but the start: files, taps and the definition.
+    /// Prepares everything for a start: files, taps and the definition.
     pub(super) async fn prepare(
         &self,
         doing: &str,
@@ -220,7 +224,8 @@ impl Libvirt {
         self.link.run(doing, move |connect| domain::define(connect, &xml)).await
     }
 
-    /// Starts what is defined. A guest with ports begins when it is connected: it would ask for its address in vain.
+    /// Starts the defined domain. A guest with ports stays paused until they are connected, or its address
+    /// request would go unanswered.
     async fn run(&self, doing: &str, record: Record) -> Result<(), DriverError> {
         let (vm, connections) = (record.vm, &self.config.connections);
         let running = Record { power: Power::Running, started_at: Some((self.config.clock)()), ..record };
@@ -309,7 +314,7 @@ impl Libvirt {
         }
     }
 
-    /// Process, files, definition: in this order, see the module's guarantees.
+    /// Removes the process, the files and the definition, in this order. See the module's guarantees.
     pub(super) async fn take_away(&self, doing: &str, vm: VmId, epoch: Epoch) -> Result<(), DriverError> {
         self.destroy(doing, vm).await?;
         self.remove_files(doing, vm, epoch).await?;
@@ -317,13 +322,14 @@ impl Libvirt {
         self.link.run(doing, move |connect| domain::undefine(connect, vm)).await
     }
 
-    /// Asks the guest to go, in vain for at most `grace`; then ends its process.
+    /// Asks the guest to shut down, and kills its process if it has not done so within `grace`.
     async fn bring_down(&self, doing: &str, vm: VmId, grace: Duration) -> Result<(), DriverError> {
         let began = Instant::now();
         let mut pressed: Option<Instant> = None;
         let mut agent_due = began + POWER_BUTTON_PAUSE;
         while began.elapsed() < grace {
-            // Windows ignores the button while its display sleeps, and desktops ask their user.
+            // Also ask the guest agent, because Windows ignores the power button while its display sleeps,
+            // and desktops prompt their user.
             if agent_due <= Instant::now() {
                 agent_due = Instant::now() + AGENT_PAUSE;
                 self.link.run(doing, move |connect| domain::ask_agent_to_shut_down(connect, vm)).await?;
@@ -335,7 +341,7 @@ impl Libvirt {
             let found = self.link.run(doing, move |connect| domain::find(connect, vm)).await?;
             match found.map(|found| found.state) {
                 None | Some(State::Off(_)) => return Ok(()),
-                // Neither can react to the button.
+                // A dead or paused guest cannot react to the power button.
                 Some(State::Dead | State::Paused) => break,
                 Some(State::Running) => tokio::time::sleep(STOP_POLL).await,
             }
@@ -361,7 +367,8 @@ impl Libvirt {
         removed.expect("removing files does not panic").map_err(|error| disk_error(doing, &error))
     }
 
-    /// Files outlive a definition that was lost: their epoch fences too.
+    /// Fails if the VM has files of a newer epoch. Files outlive a lost domain definition, so their epoch is
+    /// also used for fencing.
     pub(super) async fn refuse_newer_files(
         &self,
         doing: &str,
@@ -377,7 +384,7 @@ impl Libvirt {
         }
     }
 
-    /// The domain of a VM, if there is one and it is ours.
+    /// Returns the domain of a VM, if it exists and the platform created it.
     pub(super) async fn find_own(
         &self,
         doing: &str,
@@ -398,7 +405,7 @@ impl Libvirt {
         }
     }
 
-    /// What is here now, read back.
+    /// Reads back the VM's current state as facts.
     pub(super) async fn told(&self, doing: &str, vm: VmId) -> Result<Vec<Fact>, DriverError> {
         let fact = self.link.run(doing, move |connect| domain::fact_of(connect, vm)).await?;
         Ok(vec![fact.unwrap_or(Fact::VmGone { vm })])

@@ -39,14 +39,15 @@ use crate::{
 const GUEST: &[u8] = include_bytes!("guest.bin");
 /// SeaBIOS does not boot from a disk that is smaller than a cylinder.
 const GUEST_DISK_BYTES: usize = 1 << 20;
-/// What QEMU ends with when the guest is content: `(0x10 << 1) | 1`.
+/// QEMU's exit code when the probe guest succeeds: `(0x10 << 1) | 1`.
 const CONTENT: i32 = 0x21;
-/// A working kvm takes about a tenth of a second; this leaves room for a server under full load.
+/// Deadline of the KVM probe. A working KVM takes about a tenth of a second, which leaves a margin for a
+/// server under full load.
 const KVM_DEADLINE: Duration = Duration::from_secs(10);
-/// tcg takes 0.7 s alone, and many times that on a busy server.
+/// Deadline of the TCG probe, which takes 0.7 s on an idle server and many times that on a busy one.
 const TCG_DEADLINE: Duration = Duration::from_secs(120);
 
-/// The one program that VMs here are run by.
+/// The QEMU program that runs all VMs.
 const QEMU: &str = "qemu-system-x86_64";
 
 /// How guests are run.
@@ -57,18 +58,18 @@ pub enum Accelerator {
     Tcg,
 }
 
-/// What was found out, and for which server.
+/// A cached probe result, and the server that it applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Remembered {
     kernel: String,
     qemu: String,
     kvm_device: bool,
     accelerator: Accelerator,
-    /// Why not kvm, for people.
+    /// Human-readable reason why KVM is not used.
     why: Option<String>,
 }
 
-/// Which accelerator works here, by running a tiny guest once; or why no VM can run.
+/// Determines which accelerator works here by running a tiny guest once, or why no VM can run.
 pub async fn compute(config: &HypervisorConfig) -> Result<Compute, String> {
     if !installed(QEMU) || !installed("qemu-img") {
         return Err(format!(
@@ -118,7 +119,8 @@ async fn probe(dir: &Path) -> Result<Accelerator, String> {
     Ok(accelerator)
 }
 
-/// A server that is booting, or is itself a guest, can miss the first deadline.
+/// Probes KVM with a retry, because a server that is booting, or is itself a guest, can miss the first
+/// deadline.
 async fn try_kvm(disk: &Path) -> Result<(), String> {
     let started_at = tokio::time::Instant::now();
     match run_guest(disk, Accelerator::Kvm, KVM_DEADLINE).await {
@@ -129,7 +131,7 @@ async fn try_kvm(disk: &Path) -> Result<(), String> {
     }
 }
 
-/// Runs the guest to its end, in time.
+/// Runs the probe guest to completion within the deadline.
 async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) -> Result<(), String> {
     let (kind, cpu) = match accelerator {
         Accelerator::Kvm => ("kvm", "host"),
@@ -192,8 +194,8 @@ async fn qemu_version() -> Result<String, String> {
     said.lines().next().map(str::to_owned).ok_or_else(|| format!("{QEMU} does not tell its version"))
 }
 
-/// What this server physically has. Of the file system that holds `dir`, what is free or taken by `dir`
-/// itself counts: what others have on it is not ours to promise, what we have is.
+/// This server's physical resources. For the file system that holds `dir`, the free space and the space used
+/// by `dir` itself count; what others use is not ours to allocate.
 pub fn resources(dir: &Path) -> io::Result<Resources> {
     let vcpus = std::thread::available_parallelism()?.get() as u64;
     let meminfo = fs::read_to_string("/proc/meminfo")?;
@@ -215,7 +217,7 @@ fn used_bytes(dir: &Path, counted: &mut BTreeSet<(u64, u64)>) -> io::Result<u64>
     let (mut bytes, disk) = (0u64, fs::metadata(dir)?.dev());
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        // What vanishes while we count is not there.
+        // Skip entries that vanish during the count.
         let Ok(metadata) = fs::symlink_metadata(entry.path()) else { continue };
         if metadata.dev() != disk {
             // Another disk is mounted there.

@@ -17,19 +17,20 @@ use serde_json::{Value, json};
 use super::{BASE, Copies, DISK, LOOK_EVERY, NODE};
 use crate::disks::place;
 
-/// Of the process, until it takes orders.
+/// Time allowed until the process accepts commands.
 const UP_WITHIN: Duration = Duration::from_secs(20);
 const TAKEN: &str = "taken.qcow2";
 
 impl Copies {
-    /// Whether the replica begins as a file that a VM has written to.
+    /// Whether the replica starts from a disk file that a VM has already written to.
     pub(super) fn adopts_file(&self, order: &EnsureReplica, place: &Path) -> io::Result<bool> {
         let Some(file) = order.file else { return Ok(false) };
         Ok(overlay_of(&self.paths.files_of_vms(), file.vm, file.epoch).try_exists()?
             || place.join(TAKEN).try_exists()?)
     }
 
-    /// The file as it begins, on what it stands on: empty, or what a VM wrote to it before it was a volume.
+    /// Creates the replica's initial file on its base image. It is empty, or has what a VM wrote to its disk
+    /// before that became a volume.
     pub(super) fn half(&self, order: &EnsureReplica, dir: &Path, place: &Path) -> io::Result<PathBuf> {
         let taken = place.join(TAKEN);
         if let Some(file) = order.file {
@@ -43,7 +44,7 @@ impl Copies {
         let mut command = Command::new("qemu-img");
         command.args([if is_taken { "rebase" } else { "create" }, "-q", "-f", "qcow2"]);
         if let Some((format, _)) = &order.base {
-            // Not opened: from another disk it has another path.
+            // Do not open the base (`-u`): from another disk it has another path.
             command.args(["-u", "-F", format_word(*format), "-b"]).arg(dir.join(BASE));
         }
         command.arg(&half);
@@ -72,12 +73,12 @@ impl Copies {
             .await
             .map_err(|_| io::Error::other("qemu-storage-daemon does not come up"))?
             .map_err(|error| io::Error::other(format!("qemu-storage-daemon: {error}")))?;
-        // Heads run as root.
+        // Only root needs access, because heads run as root.
         fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
     }
 }
 
-/// The tree of a copy, in full: nothing is believed that a file says of itself.
+/// The full block graph of a replica, so that nothing that a file says about itself is trusted.
 fn blockdev(order: &EnsureReplica, dir: &Path, [own, of_base]: [DiskCache; 2]) -> Value {
     let file = |name: &str, cache: DiskCache, is_read_only: bool| {
         let (cache, aio) = match cache {

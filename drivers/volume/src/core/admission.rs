@@ -15,25 +15,25 @@ use super::{
     witness::Requirement,
 };
 
-/// How many ticks a new head waits for the proof of a replica whose server is up.
+/// How many ticks a new head waits for a replica whose server is up to prove what data it holds.
 const AWAITED_TICKS: u32 = 10;
 
 /// What the head knows of one replica's contents.
 #[derive(Debug)]
 pub(super) struct Evidence {
-    /// The newest mark that it is known to have stored.
+    /// The newest mark that the replica is known to have stored.
     pub(super) mark: Mark,
-    /// It is connected with this proof, and not admitted.
+    /// The replica's proof of its contents, while it is connected but not yet admitted.
     pub(super) offer: Option<Proof>,
     pub(super) stores_marks: bool,
     pub(super) is_away: bool,
     pub(super) is_superseded: bool,
     pub(super) is_refused: bool,
-    /// It may lack more than the writes that it missed under this head.
+    /// The replica may lack more than the writes that it missed under this head.
     pub(super) needs_comparison: bool,
-    /// It is a witness even while it is stale.
+    /// Whether the replica, even while stale, may decide about another replica's unverified blocks.
     pub(super) is_witness: bool,
-    /// The proof with which it was last admitted.
+    /// The proof with which the replica was last admitted.
     pub(super) admitted: Option<Proof>,
     /// The witnesses for its own unverified blocks, as its file records them.
     pub(super) recorded_witnesses: BTreeMap<NodeId, Requirement>,
@@ -57,14 +57,14 @@ impl Evidence {
     }
 }
 
-/// The head's own part in proofs.
+/// The head's state for issuing marks, the numbered flushes by which replicas prove what they hold.
 #[derive(Debug, Default)]
 pub(super) struct Marking {
     /// The newest mark that was issued.
     pub(super) last: Mark,
-    /// A write was acknowledged, or a replica admitted, since then.
+    /// Whether a write was acknowledged, or a replica admitted, since the last mark.
     pub(super) is_due: bool,
-    /// What the state knew of the contents when it granted this head.
+    /// What the replicated state knew about the replicas' contents when it granted this head.
     pub(super) opened_as: Option<Contents>,
     has_selected: bool,
     ticks: u32,
@@ -76,7 +76,8 @@ impl Marking {
         self.last
     }
 
-    /// A server that was restored can start a head twice. The second process continues the marks of the first.
+    /// Continues the marks of an earlier process of this head. A server that was restored can start a head
+    /// twice.
     pub(super) fn continue_from(&mut self, found: Mark) {
         if found.epoch == self.last.epoch && found > self.last && found.epoch > Epoch(0) {
             (self.last, self.opened_as) = (found, Some(Contents::MayDiffer));
@@ -85,7 +86,7 @@ impl Marking {
 }
 
 impl Core {
-    /// A replica has connected and presented its proof.
+    /// Handles a replica that has connected and presented the proof of its contents.
     pub fn offered(&mut self, node: NodeId, proof: Proof) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         replica.evidence.offer = Some(proof);
@@ -93,7 +94,8 @@ impl Core {
         self.admit();
     }
 
-    /// Admits the replicas that may be used. The others count as lost, so the state calls them stale.
+    /// Admits the replicas that may be used. The others count as lost, so that the replicated state marks
+    /// them stale.
     pub(super) fn admit(&mut self) {
         self.reconsider();
         let opening = self.marking.opened_as.filter(|_| !self.marking.has_selected);
@@ -136,7 +138,8 @@ impl Core {
         }
     }
 
-    /// Selects again if the selected replicas fail before the state has called the superseded ones stale.
+    /// Repeats the selection of replicas if the selected ones fail before the replicated state has marked the
+    /// superseded ones stale.
     fn reconsider(&mut self) {
         let has_failed = |replica: &Replica| {
             let evidence = &replica.evidence;
@@ -168,11 +171,12 @@ impl Core {
         !self.is_ready || self.marking.is_due || self.replicas.values().any(|it| it.evidence.is_refused)
     }
 
-    /// About a second has passed.
+    /// Runs the periodic work. Called about once a second.
     pub fn tick(&mut self) {
         self.marking.ticks = self.marking.ticks.saturating_add(1);
         self.admit();
-        // An administrator may have accepted them since: they present their proofs again.
+        // Disconnect refused replicas so that they present their proofs again, because an administrator may
+        // have accepted them since.
         for (node, Replica { evidence, .. }) in &mut self.replicas {
             if evidence.is_refused && evidence.offer.take().is_some() {
                 self.actions.push(Action::Disconnect { node: *node });
@@ -183,7 +187,7 @@ impl Core {
         }
     }
 
-    /// The last flush, which is answered like a guest's. No write may be in flight or follow.
+    /// Issues the last flush, which is answered like a guest's. No write may be in flight or follow.
     pub fn close(&mut self) -> Ticket {
         self.marking.last = Mark::closing(self.marking.last.epoch);
         self.ask(Command::Flush, Origin::Closing)
@@ -194,7 +198,7 @@ impl Core {
         self.requests.get(&ticket)?.mark
     }
 
-    /// The mark that all replicas have stored that are in sync, or about to be.
+    /// The lowest mark stored by the replicas that are in sync or about to be.
     pub(super) fn lowest_mark(&self) -> Mark {
         let needed = self.replicas.values().filter(|replica| self.is_ready && Self::is_needed(replica));
         needed.map(|replica| replica.evidence.mark).min().unwrap_or(Mark::EMPTY)

@@ -2,11 +2,11 @@
 
 use super::Range;
 
-/// As large as qcow2's clusters: less cannot be copied without reading the rest anyway.
+/// The size of qcow2's clusters. Less cannot be copied without reading the rest anyway.
 pub const BLOCK_BYTES: u64 = 64 << 10;
 const WORD_BITS: u64 = u64::BITS as u64;
 
-/// One bit a block of a volume.
+/// A bitmap with one bit per block of a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Blocks {
     words: Vec<u64>,
@@ -23,7 +23,7 @@ impl Blocks {
         }
     }
 
-    /// All blocks of both.
+    /// Adds the blocks of `other`.
     pub fn extend(&mut self, other: &Self) {
         if other.words.len() > self.words.len() {
             self.words.resize(other.words.len(), 0);
@@ -45,7 +45,7 @@ impl Blocks {
         self.words.iter().map(|word| u64::from(word.count_ones())).sum::<u64>() * BLOCK_BYTES
     }
 
-    /// Takes out the first blocks that lie side by side, up to `bytes_max`.
+    /// Removes and returns the first run of adjacent blocks, up to `bytes_max`.
     pub fn take_first(&mut self, bytes_max: u64) -> Option<Range> {
         let word = self.words.iter().position(|word| *word != 0)?;
         let first = word as u64 * WORD_BITS + u64::from(self.words[word].trailing_zeros());
@@ -57,7 +57,7 @@ impl Blocks {
         Some(Range { from: first * BLOCK_BYTES, to: end * BLOCK_BYTES })
     }
 
-    /// Whether the block was there.
+    /// Removes a block, and returns whether it was present.
     fn take(&mut self, block: u64) -> bool {
         let Some(word) = self.words.get_mut((block / WORD_BITS) as usize) else { return false };
         let bit = 1 << (block % WORD_BITS);

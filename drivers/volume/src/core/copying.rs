@@ -8,28 +8,28 @@ use super::{
     requests::Origin,
 };
 
-/// What is copied at once. The guest waits for these bytes if it wants the same ones.
+/// Size of one resync step. A guest's request for the same bytes has to wait for it.
 const COPY_BYTES: u64 = 1 << 20;
-/// So that one replica reads while the other one writes.
+/// Maximum number of concurrent copies to a replica: two, so that the source reads while the target writes.
 const COPIES_MAX: usize = 2;
 
-/// Bytes on their way from one replica to another.
+/// A range that is being copied from one replica to another.
 #[derive(Debug, Clone)]
 pub(super) struct Copy {
     pub(super) range: Range,
     pub(super) target: NodeId,
-    /// Who reads them; none: the target writes.
+    /// The replica that is reading the data; `None` while the target is writing.
     pub(super) source: Option<NodeId>,
     /// The target, and the sources on which the range is damaged.
     pub(super) excluded: Vec<NodeId>,
-    /// No source has the block intact.
+    /// Whether only the checksum is copied, because no source has the block intact.
     pub(super) is_checksum_only: bool,
 }
 
 impl Core {
-    /// Asks for a comparison wherever it is not known what a replica lacks.
+    /// Requests a comparison for each replica whose missing blocks are unknown.
     pub(super) fn compare_all(&mut self) {
-        // Before that a source may yet forget something.
+        // Until the head is ready, a source may still lose data.
         let Some(with) = self.source().filter(|_| self.is_ready) else { return };
         for (node, replica) in &mut self.replicas {
             if let Role::Copying { comparison, .. } = &mut replica.role
@@ -42,14 +42,14 @@ impl Core {
         }
     }
 
-    /// In which blocks a replica may differ; none: it could not be found out.
+    /// Records the blocks in which a replica may differ; `None` if the comparison failed.
     pub fn compared(&mut self, node: NodeId, differing: Option<Blocks>) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         let Role::Copying { missing, comparison } = &mut replica.role else { return };
         match differing {
             Some(differing) => {
                 missing.extend(&differing);
-                // It is due again if the replica has lost data since the comparison started.
+                // The comparison is due again if the replica has lost data since it started.
                 if *comparison == Comparison::UnderWay {
                     *comparison = Comparison::Done;
                 }
@@ -59,9 +59,9 @@ impl Core {
         self.seal(node);
     }
 
-    /// Goes on with copying, by at most so many bytes. Answers how many there were.
+    /// Starts resync copies of at most `bytes_max` bytes in total. Returns the number of bytes started.
     pub fn copy(&mut self, bytes_max: u64) -> u64 {
-        // Also those that could not be compared before.
+        // Also compare the replicas that could not be compared before.
         self.compare_all();
         let Some(source) = self.source() else { return 0 };
         let mut begun = 0;
@@ -88,9 +88,9 @@ impl Core {
         self.tell(source, ticket, Command::Read(range));
     }
 
-    /// Bytes to copy that nobody is busy with.
+    /// Takes a range to copy that no request is using.
     fn take_missing(&mut self, target: NodeId, bytes_max: u64) -> Option<Range> {
-        // What it gets again would land on what is copied now.
+        // Skip a replica that still awaits replayed writes, because they would overwrite what is copied now.
         let is_able = |replica: &&mut Replica| replica.is_connected && replica.owed.is_empty();
         let replica = self.replicas.get_mut(&target).filter(is_able)?;
         let Role::Copying { missing, comparison: Comparison::Done } = &mut replica.role else { return None };
@@ -119,7 +119,7 @@ impl Core {
         self.actions.push(action);
     }
 
-    /// The source has read them, or the target written.
+    /// Handles the completion of a copy's read at the source or write at the target.
     pub(super) fn copied(&mut self, ticket: Ticket) {
         let copy = self.copies.get_mut(&ticket).expect("the copy was found before");
         let Copy { range, target, is_checksum_only, .. } = *copy;
@@ -146,7 +146,7 @@ impl Core {
         let copy = self.copies.get(&ticket).expect("the copy was found before").clone();
         self.still_missing(copy.target, copy.range);
         self.end_copy(ticket);
-        // A source that is the only one stays what it is: the block is tried again.
+        // The only source is not demoted. The block is retried instead.
         if node == copy.target || self.replicas.values().filter(|replica| replica.is_readable()).count() > 1 {
             self.actions.push(Action::Disconnect { node });
             self.lost(node);
@@ -159,7 +159,7 @@ impl Core {
         self.actions.push(Action::Forget { ticket });
     }
 
-    /// Copies from and to a replica that is lost.
+    /// Drops the copy operations from and to a lost replica.
     pub(super) fn drop_copies(&mut self, node: NodeId) {
         let lost: Vec<(Ticket, Copy)> = self
             .copies
@@ -173,7 +173,7 @@ impl Core {
         }
     }
 
-    /// A replica that lacks nothing more flushes, and counts from now on.
+    /// Flushes a replica that has caught up, after which it counts as in sync.
     pub(super) fn seal(&mut self, node: NodeId) {
         let is_copied_to = self.copies.values().any(|copy| copy.target == node);
         let Some(replica) = self.replicas.get_mut(&node) else { return };
@@ -192,7 +192,7 @@ impl Core {
         }
     }
 
-    /// It will flush again when it is level again.
+    /// Cancels a replica's final resync flushes. It flushes again once it has resynced.
     pub(super) fn drop_seals(&mut self, node: NodeId) {
         let seals = self.requests.iter().filter(|(_, request)| request.origin == Origin::Seal(node));
         let seals: Vec<Ticket> = seals.map(|(ticket, _)| *ticket).collect();

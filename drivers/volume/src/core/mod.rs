@@ -59,10 +59,10 @@ pub use self::{
     witness::{UNVERIFIED, Witnesses},
 };
 
-/// Tells requests apart; later ones have higher numbers.
+/// Identifies a request. Later requests have higher numbers.
 pub type Ticket = u64;
 
-/// Bytes of a volume: from the first to before the last.
+/// A half-open range of a volume's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Range {
     pub from: u64,
@@ -78,7 +78,7 @@ impl Range {
         self.to - self.from
     }
 
-    /// What is left of it when the other one is taken out.
+    /// The parts of this range that remain when `other` is removed.
     fn without(self, other: Self) -> impl Iterator<Item = Self> {
         let before = Self { from: self.from, to: self.to.min(other.from.max(self.from)) };
         let behind = Self { from: self.from.max(other.to.min(self.to)), to: self.to };
@@ -90,9 +90,9 @@ impl Range {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
     Read(Range),
-    /// Its bytes are kept by whoever runs this, under the request's ticket.
+    /// A write. The core's caller holds its data, under the request's ticket.
     Write(Range),
-    /// The range reads as zeros afterwards, and takes no space if that can be.
+    /// Zeroes the range, and frees its space if possible.
     Zero(Range),
     Flush,
 }
@@ -105,7 +105,7 @@ impl Command {
         }
     }
 
-    /// The same for a part of its range.
+    /// Restricts the command to a part of its range.
     fn within(self, part: Range) -> Self {
         match self {
             Self::Read(_) => Self::Read(part),
@@ -123,19 +123,20 @@ impl Command {
     }
 }
 
-/// A number of `errno.h`, as the guest gets it.
+/// An error number of `errno.h`, as reported to the guest.
 pub type Errno = u32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Send it to the replica. What is written are bytes, or a part of them, that are kept under the ticket `of`.
+    /// Send the command to the replica. A write takes its data, or part of it, from the buffer stored under
+    /// the ticket `of`.
     Send { node: NodeId, ticket: Ticket, of: Ticket, command: Command },
-    /// Answer the guest; after a read with the bytes under the ticket.
+    /// Reply to the guest. The reply to a read has the bytes kept under the ticket.
     Answer { ticket: Ticket, result: Result<(), Errno> },
     /// The bytes under the ticket are not needed any more.
     Forget { ticket: Ticket },
-    /// Have the replica flush what an earlier head left, then find out in which blocks it may differ from the other one, and
-    /// say it to [`Core::compared`].
+    /// Make the replica flush what an earlier head left, then find the blocks in which it may differ from the
+    /// replica `with`, and pass them to [`Core::compared`].
     Compare { node: NodeId, with: NodeId },
     /// The replica gave an error: reconnect.
     Disconnect { node: NodeId },
@@ -145,14 +146,14 @@ pub enum Action {
     ExpectChecksum { node: NodeId, ticket: Ticket, offset: u64 },
 }
 
-/// Who has a copy, by the city's word.
+/// The replicas of the volume, according to the city's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// The head's own grant.
+    /// The head's own epoch.
     pub epoch: Epoch,
-    /// What replicas in sync must prove.
+    /// The mark that in-sync replicas must prove.
     pub required: Mark,
-    /// What was known of their contents when the head was granted.
+    /// What was known about the replicas' contents when the head was granted.
     pub opened_as: Contents,
     pub revision: u64,
     pub replicas: BTreeMap<NodeId, Copied>,
@@ -166,7 +167,7 @@ impl From<&EnsureHead> for Order {
         Self {
             epoch: order.epoch,
             required: order.required,
-            // If the state has selected the replicas, it has kept only equal ones.
+            // If the replicated state has selected the replicas, it has kept only those with equal contents.
             opened_as: order.opened_as.unwrap_or(Contents::Equal),
             revision: order.revision,
             replicas: copied.collect(),
@@ -176,35 +177,36 @@ impl From<&EnsureHead> for Order {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Copied {
-    /// The grant by which it is there: with another one it is another copy.
+    /// The epoch of the replica's placement. A different epoch means a different replica.
     pub epoch: Epoch,
     pub is_in_sync: bool,
-    /// Its proof is not awaited.
+    /// The head does not wait for this replica's proof.
     pub is_away: bool,
 }
 
-/// The head of one volume.
+/// The replication logic of one volume's head. It does no I/O itself.
 #[derive(Debug)]
 pub struct Core {
-    /// Reads come from here if they can.
+    /// The head's node. Reads prefer its local replica.
     me: NodeId,
     revision: u64,
     replicas: BTreeMap<NodeId, Replica>,
-    /// Those in progress, and writes that are not flushed yet.
+    /// Requests in progress, and writes that are not flushed yet.
     requests: BTreeMap<Ticket, Request>,
-    /// Those that wait for others to be done with the same bytes, in the order in which they came.
+    /// Requests that wait for others to finish with the same bytes, in arrival order.
     waiting: VecDeque<Ticket>,
-    /// Bytes that are busy.
+    /// The byte ranges that requests are using.
     busy: Vec<(Ticket, Command)>,
-    /// Rises with every answer and every flush: tells what a flush covers.
+    /// A logical clock that advances with every response and every flush, and so shows which writes a flush
+    /// covers.
     moment: u64,
     next: Ticket,
-    /// Of writes that are not flushed yet.
+    /// Total size of the writes that are not flushed yet.
     unflushed_bytes: u64,
     /// Flushes in progress.
     flushes: BTreeSet<Ticket>,
     copies: BTreeMap<Ticket, Copy>,
-    /// Parts of writes that a replica gets again, and of which write each is.
+    /// Parts of writes that are replayed to a replica, each with the ticket of its write.
     replays: BTreeMap<Ticket, (Ticket, Command)>,
     marking: Marking,
     requirement: witness::Requirement,
@@ -236,12 +238,12 @@ impl Core {
         }
     }
 
-    /// What is to be done now. Empty afterwards.
+    /// Takes the pending actions, leaving none.
     pub fn actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// What the city is to know.
+    /// The sync status to report to the city.
     pub fn sync(&self) -> HeadSync {
         let of = |is: fn(&Replica) -> bool| -> BTreeSet<NodeId> {
             self.replicas.iter().filter(|(_, replica)| is(replica)).map(|(node, _)| *node).collect()
@@ -249,7 +251,7 @@ impl Core {
         HeadSync {
             revision: self.revision,
             is_ready: self.is_ready,
-            // Only whoever serves the guest knows it.
+            // Only the code that serves the guest knows the size.
             size_mib: 0,
             lost: of(|replica| {
                 let counts = replica.role == Role::InSync || replica.is_in_sync_by_order;
@@ -261,7 +263,7 @@ impl Core {
         }
     }
 
-    /// Takes the city's word. One that is not newer than what is known changes nothing.
+    /// Applies the configuration from the city. One that is not newer than the current one is ignored.
     pub fn order(&mut self, order: &Order) {
         if order.revision <= self.revision {
             return;
@@ -303,13 +305,13 @@ impl Core {
         }
         self.admit();
         self.open();
-        // A read of damaged data may wait for a replica that is stale now.
+        // Reroute reads, because a read of damaged data may be waiting for a replica that is now stale.
         self.reroute();
         self.review();
     }
 
-    /// Begins when every replica in sync was connected once: older heads are cut off then. What the last one left unflushed
-    /// is flushed first, so that nothing that the guest reads is forgotten later.
+    /// Opens the volume once every in-sync replica has been connected, which fences older heads. The previous
+    /// head's unflushed writes are flushed first, so that nothing that the guest reads can be lost later.
     fn open(&mut self) {
         let mut in_sync = self.replicas.values().filter(|replica| replica.role == Role::InSync).peekable();
         let are_all_there = in_sync.peek().is_some() && in_sync.all(|replica| replica.was_connected);
@@ -318,7 +320,7 @@ impl Core {
         }
     }
 
-    /// Nothing is answered without these.
+    /// Whether no request can be acknowledged without this replica.
     fn is_needed(replica: &Replica) -> bool {
         match replica.role {
             Role::InSync | Role::Sealing => true,
@@ -326,13 +328,14 @@ impl Core {
         }
     }
 
-    /// A replica takes requests from now on.
+    /// Records that a replica accepts requests from now on.
     fn connected(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         (replica.is_connected, replica.was_connected) = (true, true);
         match replica.role {
             Role::InSync | Role::Sealing => self.replay(node),
-            // What is in progress to others is not sent to it.
+            // Demote the replica, because it will not get the requests that are already in flight to the
+            // others.
             Role::Copying { .. } => self.demote(node),
         }
         self.open();
@@ -340,7 +343,7 @@ impl Core {
         self.review();
     }
 
-    /// A replica takes no requests any more, and may have forgotten what it did not flush.
+    /// Records that a replica no longer accepts requests, and may have lost its unflushed writes.
     pub fn lost(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         replica.evidence.offer = None;
@@ -353,7 +356,7 @@ impl Core {
         (replica.todo, replica.sent, replica.again) = (VecDeque::new(), Vec::new(), Vec::new());
         match &replica.role {
             Role::InSync => {}
-            // Nobody was told that it is level.
+            // The replica has not been reported as in sync yet.
             Role::Sealing | Role::Copying { .. } => self.demote(node),
         }
         self.drop_copies(node);
@@ -363,7 +366,7 @@ impl Core {
         self.review();
     }
 
-    /// What a replica answered.
+    /// Handles a replica's response.
     pub fn answered(&mut self, node: NodeId, ticket: Ticket, result: Result<(), Errno>) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         let Some(at) = replica.sent.iter().position(|sent| *sent == ticket) else { return };

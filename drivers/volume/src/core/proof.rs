@@ -9,7 +9,7 @@ use scp_model::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What a replica presents when a head connects.
+/// A replica's proof of what data it holds, presented when a head connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
     pub mark: Mark,
@@ -19,7 +19,7 @@ pub struct Proof {
 /// What may have happened to a replica's files since it stored its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trust {
-    /// Its storage daemon has run without interruption: nothing.
+    /// The storage daemon has run without interruption, so nothing has happened to the files.
     Running,
     /// The daemon was restarted and found no sign of a change. A block-level restore leaves none.
     Restarted,
@@ -27,14 +27,14 @@ pub enum Trust {
     Modified,
     /// An administrator accepts the replica, whatever it lacks.
     Accepted,
-    /// Its server runs release 0.2, which stores no marks.
+    /// The replica's server runs release 0.2, which stores no marks.
     Unknown,
 }
 
 impl Proof {
     pub const UNKNOWN: Self = Self { mark: Mark::UNMARKED, trust: Trust::Unknown };
 
-    /// Whether the replica holds what `expected` stands for, without a peer to confirm it.
+    /// Whether the replica holds all data up to the mark `expected`, without needing a peer to confirm it.
     pub(super) fn is_valid(self, expected: Mark) -> bool {
         match self.trust {
             Trust::Running | Trust::Restarted => {
@@ -45,7 +45,7 @@ impl Proof {
         }
     }
 
-    /// Whether the replica may be used if no peer has more.
+    /// Whether the replica may be used, provided that no peer has newer data.
     fn is_eligible(self, expected: Mark) -> bool {
         self.is_valid(expected) || self.mark >= expected || self.trust == Trust::Accepted
     }
@@ -54,7 +54,7 @@ impl Proof {
 /// A replica in sync, as [`select`] sees it.
 #[derive(Debug, Clone, Copy)]
 pub struct Candidate {
-    /// The newest mark that it is known to have stored.
+    /// The newest mark that the replica is known to have stored.
     pub expected: Mark,
     pub presence: Presence,
 }
@@ -64,7 +64,7 @@ pub enum Presence {
     /// The head uses it already.
     Admitted,
     Offered(Proof),
-    /// It should connect in a moment.
+    /// The replica should connect in a moment.
     Awaited,
     Away,
 }
@@ -74,11 +74,12 @@ pub struct Selection {
     pub admitted: BTreeSet<NodeId>,
     /// These must be resynced in full from an admitted replica.
     pub superseded: BTreeSet<NodeId>,
-    /// No replica can be used, although these are reachable.
+    /// The replicas that are reachable but unusable, if no replica can be used.
     pub refused: BTreeSet<NodeId>,
 }
 
-/// `opening` is what the state knew of the contents, until the head has admitted its first replica.
+/// Selects the replicas to use. `opening` is what the replicated state knew about their contents; it applies
+/// until the head has admitted its first replica.
 pub fn select(candidates: &BTreeMap<NodeId, Candidate>, me: NodeId, opening: Option<Contents>) -> Selection {
     let has = |presence: Presence| candidates.values().any(|candidate| candidate.presence == presence);
     let offers = || {

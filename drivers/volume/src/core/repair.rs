@@ -18,7 +18,8 @@ use super::{
 pub const DAMAGED: Errno = 74;
 /// `EIO`.
 pub const IO_ERROR: Errno = 5;
-/// Single blocks that are being copied to one replica. They are started with each call of [`Core::copy`].
+/// Maximum number of single blocks being copied to one replica. They are started with each call of
+/// [`Core::copy`].
 const IN_FLIGHT_MAX: usize = 16;
 
 pub(super) fn block_at(offset: u64) -> Range {
@@ -26,14 +27,15 @@ pub(super) fn block_at(offset: u64) -> Range {
 }
 
 impl Core {
-    /// Repairs blocks of a replica in sync, in place of those that still wait. A repair that fails is not repeated.
+    /// Queues repairs for these blocks of an in-sync replica, replacing the repairs that still wait. A failed
+    /// repair is not retried.
     pub fn repair(&mut self, node: NodeId, offsets: Vec<u64>) {
         if let Some(replica) = self.replicas.get_mut(&node).filter(|replica| replica.role == Role::InSync) {
             replica.single_blocks = offsets.into();
         }
     }
 
-    /// A replica to read from, but none of these.
+    /// Returns a replica to read from that is not in `excluded`.
     pub(super) fn source_except(&self, excluded: &[NodeId]) -> Option<NodeId> {
         let is_usable = |node: &NodeId| {
             !excluded.contains(node) && self.replicas.get(node).is_some_and(Replica::is_readable)

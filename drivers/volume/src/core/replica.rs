@@ -6,27 +6,28 @@ use scp_model::{Epoch, NodeId, volume::Mark};
 
 use super::{Action, Blocks, Command, Copied, Core, Range, Ticket, admission::Evidence, requests::Request};
 
-/// Writes in progress to one replica. QEMU has 16 at once; the others are those that a replica gets again.
+/// Maximum number of writes in progress to one replica. QEMU has 16 at once, and the rest are replayed
+/// writes.
 const SENT_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Replica {
-    /// The grant by which it is on its node.
+    /// The epoch of the replica's placement on its node.
     pub(super) epoch: Epoch,
     pub(super) is_connected: bool,
     pub(super) was_connected: bool,
     pub(super) is_in_sync_by_order: bool,
     pub(super) role: Role,
     pub(super) evidence: Evidence,
-    /// What it has written and not flushed since it began to be resynced.
+    /// Blocks that the replica has written and not flushed since its resync began.
     pub(super) unflushed: Blocks,
-    /// Writes that it is to get, in their order.
+    /// Writes that remain to be sent to the replica, in order.
     pub(super) todo: VecDeque<Ticket>,
-    /// Of those, and of those in progress, what it gets again because it was lost.
+    /// The unflushed and in-progress writes that the replica is sent again because it was lost.
     pub(super) owed: BTreeSet<Ticket>,
-    /// Writes that it has when nothing is owed any more.
+    /// Writes being replayed. The replica has them once no replay is outstanding.
     pub(super) again: Vec<Ticket>,
-    /// Sent to it, and not answered.
+    /// Requests that were sent to the replica and have no reply yet.
     pub(super) sent: Vec<Ticket>,
     /// The offsets of blocks that are copied to it one by one, because of damage here or at the source.
     pub(super) single_blocks: VecDeque<u64>,
@@ -35,7 +36,7 @@ pub(super) struct Replica {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Role {
     InSync,
-    /// It has everything, and flushes it.
+    /// The replica has all data, and is flushing it.
     Sealing,
     Copying {
         missing: Blocks,
@@ -77,7 +78,7 @@ impl Replica {
         }
     }
 
-    /// Whether it has everything that was answered, now.
+    /// Whether the replica currently has every acknowledged write.
     pub(super) fn is_readable(&self) -> bool {
         self.is_connected && self.role == Role::InSync && self.owed.is_empty()
     }
@@ -94,7 +95,7 @@ impl Core {
         blocks
     }
 
-    /// The replica lacks something from now on, at most what is not flushed: it is resynced.
+    /// Marks the replica as stale, so that it is resynced. It lacks at most the unflushed writes.
     pub(super) fn demote(&mut self, node: NodeId) {
         let mut lacks = self.unflushed();
         let Some(replica) = self.replicas.get_mut(&node) else { return };
@@ -115,8 +116,9 @@ impl Core {
         replica.role = Role::Copying { missing: lacks, comparison: known };
     }
 
-    /// A replica that comes back gets again what it may have forgotten, and flushes once more. Of bytes that were written
-    /// several times it gets the newest: if the head ends meanwhile, nothing on it has become older.
+    /// Resends the writes that a returning replica may have lost, followed by a flush. Bytes that were
+    /// written several times are sent in their newest version, so that the replica never goes back in time if
+    /// the head ends meanwhile.
     pub(super) fn replay(&mut self, node: NodeId) {
         if scp_mutant::on("replay-missing") {
             return;
@@ -150,7 +152,7 @@ impl Core {
         }
     }
 
-    /// It has all of it again.
+    /// Records that the replica has received all replayed writes.
     pub(super) fn replayed(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         for ticket in std::mem::take(&mut replica.again) {
@@ -160,7 +162,7 @@ impl Core {
         self.seal(node);
     }
 
-    /// Sends what the replica is to be told, as far as its order allows.
+    /// Sends the replica its pending requests, as far as their order allows.
     pub(super) fn pump(&mut self, node: NodeId) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         while let Some(ticket) = replica.todo.front().copied() {
@@ -168,7 +170,7 @@ impl Core {
                 Some((of, command)) => Some((*of, *command)),
                 None => Some((*ticket, self.requests.get(ticket)?.command)),
             };
-            // Flushed and forgotten meanwhile: only a replica that is resynced again may lack it.
+            // The write was flushed and dropped meanwhile. Only a replica that is being resynced may lack it.
             let Some((of, command)) = known(&ticket).filter(|(of, _)| self.requests.contains_key(of)) else {
                 replica.todo.pop_front();
                 replica.owed.remove(&ticket);
@@ -188,7 +190,8 @@ impl Core {
         if !is_ready || self.flushes.is_empty() {
             return;
         }
-        // While it was stale, writes were answered without it. A flush may overtake those that it is still busy with.
+        // While the replica was stale, writes were acknowledged without it. A flush must wait for those that
+        // it is still executing, or it could overtake them.
         let is_late = |request: &Request| request.is_answered && request.is_open_at(node);
         if replica.role == Role::Sealing && self.requests.values().any(is_late) {
             return;

@@ -8,38 +8,39 @@ use super::{
     replica::{Replica, Role},
 };
 
-/// More is not kept unflushed. It is what a guest on a slow network writes in half a second.
+/// Maximum amount of unflushed data. A guest on a slow network writes this much in half a second.
 const UNFLUSHED_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) command: Command,
     pub(super) origin: Origin,
-    /// Of a flush that is not the guest's.
+    /// The mark of a flush that the guest did not request.
     pub(super) mark: Option<Mark>,
     pub(super) is_begun: bool,
     pub(super) is_answered: bool,
-    /// When a write was answered, or a flush begun.
+    /// When a write was acknowledged, or a flush started.
     moment: u64,
-    /// Who was asked for the first time and has not answered.
+    /// Replicas that got the request for the first time and have not responded.
     open: Vec<NodeId>,
     pub(super) done_by: Vec<NodeId>,
-    /// Every replica in sync has flushed it: it may be forgotten.
+    /// Whether every in-sync replica has flushed the request, so that it may be dropped.
     is_flushed: bool,
-    /// Of a read: the replicas on which its range is damaged.
+    /// For a read: the replicas on which its range is damaged.
     damaged_on: Vec<NodeId>,
-    /// Of a read: it becomes a [`Command::Zero`] if no replica has the range intact.
+    /// Whether this read becomes a [`Command::Zero`] if no replica has the range intact.
     zeroes_damage: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     Guest,
-    /// A flush of the head: the first one, for a new mark, or because too much was not flushed.
+    /// A flush that the head issues itself: at opening, for a new mark, or because too much data is
+    /// unflushed.
     Own,
     /// The head's last flush.
     Closing,
-    /// The last flush of a replica that has become level.
+    /// The last flush of a replica that has finished its resync.
     Seal(NodeId),
 }
 
@@ -61,12 +62,12 @@ impl Request {
         }
     }
 
-    /// The node is not waited for any more.
+    /// Stops waiting for the node.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.open.retain(|open| *open != node);
     }
 
-    /// Whether the node was asked, and has not answered.
+    /// Whether the node was sent the request, and has not responded.
     pub(super) fn is_open_at(&self, node: NodeId) -> bool {
         self.open.contains(&node)
     }
@@ -81,7 +82,7 @@ impl Request {
 }
 
 impl Core {
-    /// What a guest asks for.
+    /// Submits a guest's request.
     pub fn guest(&mut self, command: Command) -> Ticket {
         self.ask(command, Origin::Guest)
     }
@@ -111,7 +112,7 @@ impl Core {
         self.next
     }
 
-    /// Whether somebody is busy with the same bytes, or waits for them and came before.
+    /// Whether another request is using the same bytes, or has been waiting for them longer.
     pub(super) fn is_held_up(&self, command: Command, waiting_before: usize) -> bool {
         let Some(range) = command.range() else { return false };
         let is_in_the_way = |other: Command| {
@@ -123,7 +124,7 @@ impl Core {
             || waiting.into_iter().any(|request| is_in_the_way(request.command))
     }
 
-    /// Those that waited, as far as they can begin now.
+    /// Starts the waiting requests that can start now.
     pub(super) fn advance(&mut self) {
         let mut at = 0;
         while let Some(ticket) = self.waiting.get(at).copied() {
@@ -196,7 +197,7 @@ impl Core {
         self.requests.get(&ticket).is_some_and(|request| matches!(request.command, Command::Read(_)))
     }
 
-    /// The replica has answered a read with [`DAMAGED`](super::DAMAGED).
+    /// Retries a read on another replica, after this one has answered [`DAMAGED`](super::DAMAGED).
     pub(super) fn read_elsewhere(&mut self, node: NodeId, ticket: Ticket) {
         let request = self.requests.get_mut(&ticket).expect("the read was found before");
         request.forget(node);
@@ -226,12 +227,12 @@ impl Core {
             return self.finish(ticket, Err(IO_ERROR));
         };
         *request = Request::new(Command::Zero(range), request.origin, None);
-        // Ahead of the writes that have waited for the read.
+        // Queue it ahead of the writes that have waited for the read.
         self.busy.retain(|(busy, _)| *busy != ticket);
         self.waiting.push_front(ticket);
     }
 
-    /// Reads that nobody is asked for any more.
+    /// Reroutes the reads that no replica is serving any more.
     pub(super) fn reroute(&mut self) {
         let is_lost = |request: &Request| {
             matches!(request.command, Command::Read(_)) && request.is_begun && request.open.is_empty()
@@ -241,7 +242,7 @@ impl Core {
         lost.into_iter().for_each(|ticket| self.route(ticket));
     }
 
-    /// Looks at everything again after a replica came, went or changed its role.
+    /// Re-evaluates all requests after a replica connected, was lost or changed its role.
     pub(super) fn review(&mut self) {
         self.pump_all();
         let open: Vec<Ticket> = self.requests.keys().copied().collect();
@@ -266,7 +267,7 @@ impl Core {
         self.settle(ticket);
     }
 
-    /// Answers a request if that can be, and forgets it when nobody needs it any more.
+    /// Acknowledges a request if possible, and forgets it once nothing needs it.
     fn settle(&mut self, ticket: Ticket) {
         let Some(request) = self.requests.get_mut(&ticket).filter(|request| request.is_begun) else { return };
         let mut needed =
@@ -318,7 +319,7 @@ impl Core {
         }
     }
 
-    /// Everything that was answered before is on disk everywhere.
+    /// Records that all writes acknowledged before the flush began are durable on all replicas.
     fn flushed(&mut self, began: u64) {
         let covered = self.requests.iter_mut().filter(|(_, request)| {
             request.command.changes().is_some() && request.is_answered && request.moment < began
@@ -332,7 +333,7 @@ impl Core {
         covered.into_iter().for_each(|ticket| self.forget(ticket));
     }
 
-    /// Answers whoever asked, and forgets the request.
+    /// Sends the result to the requester, and forgets the request.
     fn finish(&mut self, ticket: Ticket, result: Result<(), Errno>) {
         let Some(request) = self.requests.get(&ticket) else { return };
         if matches!(request.origin, Origin::Guest | Origin::Closing) {
@@ -352,9 +353,10 @@ impl Core {
         self.actions.push(Action::Forget { ticket });
     }
 
-    /// A replica could not do it. If another one can, it is that replica that has failed; else the guest is told.
+    /// Handles a replica's error. If another replica can execute the request, this one has failed; otherwise
+    /// the guest gets the error.
     pub(super) fn failed(&mut self, node: NodeId, ticket: Ticket, errno: Errno) {
-        // A part of a write that it was to get again: it is tried again when the replica is back once more.
+        // This is part of a replayed write. It is retried when the replica reconnects.
         let Some(request) = self.requests.get(&ticket) else {
             self.actions.push(Action::Disconnect { node });
             return self.lost(node);
@@ -366,7 +368,7 @@ impl Core {
             self.actions.push(Action::Disconnect { node });
             return self.lost(node);
         }
-        // Others that have been asked may have done it: they are resynced again.
+        // Other replicas that got the request may have executed it, so they are resynced again.
         let others =
             self.replicas.iter().filter(|(other, replica)| **other != node && replica.sent.contains(&ticket));
         let others: Vec<NodeId> = others.map(|(other, _)| *other).collect();

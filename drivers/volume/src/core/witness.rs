@@ -23,23 +23,23 @@ use super::{
 
 /// `EUCLEAN` of `errno.h`: a read, or a write to a part of a block, has met an unverified block.
 pub const UNVERIFIED: Errno = 117;
-/// A record has four numbers for each witness: its node, the epoch and the flush of the mark that it must prove, and one of
-/// these. Unused places are zero.
+/// Flags for a witness. A witness record has four numbers for each witness: its node, the epoch and flush
+/// number of the mark that it must prove, and one of these flags. Unused places are zero.
 const MAY_RESTART: u64 = 1;
 const MUST_KEEP_RUNNING: u64 = 2;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Witnesses {
-    /// Those in sync come first.
+    /// The connected witnesses, those in sync first.
     pub connected: Vec<NodeId>,
-    /// No other one can be consulted later.
+    /// Whether `connected` lists every witness, so that no other can be consulted later.
     pub are_all: bool,
 }
 
 /// What a stale replica must prove to be a witness.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Requirement {
-    /// None: no stale replica is a witness.
+    /// If `None`, no stale replica is a witness.
     mark: Option<Mark>,
     /// The guest may have survived the previous head. It then relies on unflushed writes too, which a restart can lose.
     has_surviving_guest: bool,
@@ -54,7 +54,8 @@ impl Requirement {
 }
 
 impl Core {
-    /// To be called before the first order, if an earlier head has run on this node since it was started.
+    /// Notes that the guest may have survived an earlier head on this node since it booted. Call it before
+    /// the first configuration.
     pub fn expect_surviving_guest(&mut self) {
         self.requirement.has_surviving_guest = true;
     }
@@ -79,7 +80,7 @@ impl Core {
         self.replicas.iter().all(|(other, replica)| Self::is_needed(replica) == (*other == node))
     }
 
-    /// A witness that has not connected yet is awaited.
+    /// Whether `witness` is recorded for the replica. One that has not connected yet is awaited.
     fn is_recorded_witness(&self, node: NodeId, witness: NodeId) -> bool {
         let recorded = self.replicas.get(&node).and_then(|it| it.evidence.recorded_witnesses.get(&witness));
         let proof = self.replicas.get(&witness).and_then(|it| it.evidence.admitted);
@@ -87,7 +88,8 @@ impl Core {
             && self.is_only_in_sync(node)
     }
 
-    /// What the only replica in sync must store, so that later heads know the witnesses that this one has found.
+    /// The record that the only in-sync replica must store, so that later heads know the witnesses that this
+    /// one has found.
     pub fn witness_record(&self, node: NodeId) -> Option<WitnessRecord> {
         let mark = self.requirement.mark.filter(|_| self.is_current(node) && self.is_only_in_sync(node))?;
         let condition = if self.requirement.has_surviving_guest { MUST_KEEP_RUNNING } else { MAY_RESTART };
@@ -100,7 +102,8 @@ impl Core {
         (record != NO_WITNESSES).then_some(record)
     }
 
-    /// A record is about to be stored. It must be gone before another replica is in sync, and a comparison removes it.
+    /// Requires replicas to be compared, because a witness record is about to be stored. The record must be
+    /// gone before another replica is in sync, and a comparison removes it.
     pub fn require_comparisons(&mut self) {
         for replica in self.replicas.values_mut() {
             if let Role::Copying { comparison, .. } = &mut replica.role {
@@ -109,7 +112,7 @@ impl Core {
         }
     }
 
-    /// A replica has connected with this record. To be called before [`Core::offered`].
+    /// Records the witness record with which a replica has connected. Call it before [`Core::offered`].
     pub fn recall_witnesses(&mut self, node: NodeId, record: WitnessRecord) {
         let Some(replica) = self.replicas.get_mut(&node) else { return };
         let decode = |[witness, epoch, flush, condition]: [u64; 4]| {
@@ -126,7 +129,7 @@ impl Core {
         self.is_ready && self.replicas.get(&node).is_some_and(Replica::is_readable)
     }
 
-    /// A replica is about to be admitted with this proof.
+    /// Updates the requirement for witnesses when a replica is about to be admitted with this proof.
     pub(super) fn review_witnesses(&mut self, node: NodeId, proof: Proof) {
         let replica = self.replicas.get_mut(&node).expect("an admitted replica is known");
         let is_running = proof.trust == Trust::Running;
@@ -146,7 +149,8 @@ impl Core {
         if !is_trusted {
             self.requirement.mark = None;
         } else if !self.is_ready {
-            // The crash may have come when only one replica had stored the last mark.
+            // Require only the previous mark, because the crash may have come when only one replica had
+            // stored the last one.
             self.requirement.mark = Some(Mark { flush: proof.mark.flush.saturating_sub(1), ..proof.mark });
         }
     }

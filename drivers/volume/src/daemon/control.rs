@@ -21,16 +21,17 @@ use tokio::{
 use super::{Daemon, Opening, snapshots::Wanted};
 use crate::snapshots::SnapshotTag;
 
-/// A request takes milliseconds, unless the disk hangs.
+/// Timeout of a request, which takes milliseconds unless the disk hangs.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Not `Debug`: one request has the key.
+/// Does not implement `Debug`, because one request contains the key.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
     Open {
         key: Option<Vec<u8>>,
     },
-    /// When this is answered, earlier heads have written their last byte.
+    /// Serves only the head of this epoch. By the time of the response, earlier heads have written their last
+    /// byte.
     Serve(Option<Epoch>),
     Grow {
         size_bytes: u64,
@@ -47,11 +48,12 @@ pub(crate) enum Request {
     StopTracking,
     /// Stores all checksums, before the process is ended.
     Clean,
-    /// From the head that is served, under the replica's lock. The daemon answers with its [`Opening`], and ends.
+    /// Sent by the head that is served, under the replica's lock. The daemon responds with its [`Opening`],
+    /// and exits.
     HandOver(Epoch),
-    /// In place of SIGKILL, for a daemon inside a head.
+    /// Replaces SIGKILL for a daemon that runs inside a head.
     End,
-    /// Under the replica's lock.
+    /// Must be sent under the replica's lock.
     TakeSnapshot(SnapshotTag),
     KeepSnapshots(Wanted),
 }
@@ -114,7 +116,7 @@ impl Daemon {
             Request::Serve(head) => self.serve(head).await?,
             Request::Grow { size_bytes } => self.store().grow(size_bytes).await?,
             Request::Freeze { scratch } => {
-                // On another thread: a disk that hangs must not stop the head.
+                // Use another thread: a disk that hangs must not stop the head.
                 let create =
                     || fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(scratch);
                 let file = tokio::task::spawn_blocking(create).await.map_err(io::Error::other)??;

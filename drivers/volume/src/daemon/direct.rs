@@ -18,7 +18,8 @@ use crate::{
 /// A request's handle, and the data that was read.
 pub(crate) type Outcome = (u64, Result<Bytes, Errno>);
 
-/// Both queues are bounded by the requests that the head has in flight.
+/// An in-process connection to a replica. Both queues are bounded by the requests that the head has in
+/// flight.
 pub(crate) struct Direct {
     pub(crate) size: u64,
     pub(crate) requests: mpsc::UnboundedSender<(Request, Bytes)>,
@@ -29,7 +30,7 @@ pub(crate) struct Direct {
 pub(crate) struct Connector(mpsc::UnboundedSender<(String, oneshot::Sender<Direct>)>);
 
 impl Connector {
-    /// None: the daemon has ended, or does not serve this export.
+    /// Returns `None` if the daemon has exited, or does not serve this export.
     pub(crate) async fn connect(&self, export: &str) -> Option<Direct> {
         let (sender, connected) = oneshot::channel();
         self.0.send((export.into(), sender)).ok()?;

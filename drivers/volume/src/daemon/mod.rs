@@ -43,22 +43,22 @@ use tokio::{
 
 use crate::{disks::place, native::Status, snapshots::files::Directory};
 
-/// `scpd` may end between starting the process and sending the key.
+/// Timeout for the open request, because `scpd` may exit between starting the process and sending the key.
 const OPENED_WITHIN: Duration = Duration::from_secs(20);
 /// How often the lock on the file is tried.
 const LOCK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What the process is started with.
+/// The startup configuration of the process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Config {
     pub(crate) file: PathBuf,
-    /// A raw file.
+    /// The base image, a raw file.
     pub(crate) image: Option<PathBuf>,
     pub(crate) socket: PathBuf,
     pub(crate) control: PathBuf,
     pub(crate) status: PathBuf,
     pub(crate) journal: PathBuf,
-    /// Shared by all replicas of the node, so that only one is scrubbed at a time.
+    /// Lock file shared by all replicas of the node, so that only one is scrubbed at a time.
     pub(crate) scrub_lock: PathBuf,
     /// The files may have been copied while they were in use. A resync then does not rely on their checksums.
     pub(crate) is_modified: bool,
@@ -73,16 +73,16 @@ pub(crate) struct Opening {
 
 struct Daemon {
     config: Config,
-    /// For a head that takes the replica over.
+    /// The key, retained for a head that takes the replica over.
     key: Option<Vec<u8>>,
     replica: Replica,
     engine: Engine,
-    /// For `fstat`.
+    /// The replica's file, for `fstat`.
     file: fs::File,
     /// The head that may write.
     head: Cell<Option<Epoch>>,
     newest_head: Cell<Epoch>,
-    /// Rises whenever the head's connections are cut.
+    /// Counter that increases whenever the daemon disconnects its head.
     cuts: watch::Sender<u64>,
     /// Requests of heads that have started and not completed.
     in_flight: watch::Sender<usize>,
@@ -102,7 +102,7 @@ struct Daemon {
 }
 
 fn listen(socket: &Path) -> io::Result<UnixListener> {
-    // The socket of a previous daemon is replaced atomically: its existence shows the replica's format.
+    // Replace a previous daemon's socket atomically, because its existence shows the replica's format.
     let new = socket.with_extension("tmp");
     ignore_missing(fs::remove_file(&new))?;
     let listener = UnixListener::bind(&new)?;
@@ -110,7 +110,7 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
     fs::rename(new, socket).map(|()| listener)
 }
 
-/// Needs a `LocalSet`.
+/// Must run within a `LocalSet`.
 pub(crate) async fn run(config: Config) -> io::Result<()> {
     scp_host::keys::forbid_core_dumps();
     config.scrub_lock.parent().map(scp_host::background::join).transpose()?;
@@ -142,7 +142,8 @@ impl Hosted {
     }
 }
 
-/// Writes that the previous daemon has submitted can outlive it. They keep its lock until they have completed.
+/// Locks the file. Writes that the previous daemon submitted can outlive it, and keep its lock until they
+/// have completed.
 pub(crate) async fn lock(file: &fs::File) -> io::Result<()> {
     let locked = async {
         loop {
@@ -197,7 +198,8 @@ impl Daemon {
             store.use_journal(options.open(&config.journal)?).await?;
         }
         if config.is_modified {
-            // The witnesses may have received writes that this file has lost.
+            // Drop the witnesses of a modified file, because they may have received writes that this file has
+            // lost.
             store.record_witnesses(NO_WITNESSES).await?;
         }
         let place = place::dir_of_file(config.file.parent().ok_or(io::ErrorKind::InvalidInput)?);

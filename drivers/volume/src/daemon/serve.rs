@@ -28,15 +28,16 @@ use crate::{
     snapshots::protocol,
 };
 
-/// Requests of one connection whose replies have not been sent. A head has 64 writes in flight, and its reads.
+/// Maximum number of requests of one connection without a reply. A head has 64 writes in flight, plus its
+/// reads.
 const IN_FLIGHT_MAX: usize = 160;
 const BUFFER_BYTES: usize = 128 << 10;
-/// Block status describes at most so much at a time.
+/// Maximum range that one block status reply describes.
 const STATUS_BYTES_MAX: u64 = 1 << 30;
-/// So long a snapshot's reader waits for the repair of a damaged block. That takes a few seconds.
+/// How long a snapshot's reader waits for the repair of a damaged block, which takes a few seconds.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(20);
 const REPAIR_POLL: Duration = Duration::from_millis(250);
-/// Those of one region.
+/// The number of entries in one region.
 const ENTRIES_MAX: u32 = (scp_store::REGION_BYTES / scp_store::BLOCK_BYTES) as u32;
 /// The flag of a request for the status of one extent only.
 const ONE_EXTENT: u8 = 1 << 3;
@@ -46,18 +47,18 @@ const ONE_EXTENT: u8 = 1 << 3;
 struct Unverified;
 
 pub(super) enum Export {
-    /// With the number of cuts when it was chosen.
+    /// The head's export, with the daemon's disconnect count at the time it was chosen.
     Head(u64),
     Snapshot(Rc<Snapshot>),
     Durable {
         snapshot: DurableSnapshot,
         _user: Rc<()>,
     },
-    /// The present contents, read-only.
+    /// The current contents, read-only.
     Conversion,
 }
 
-/// What is written for one request.
+/// The response to one request.
 struct Answer {
     header: Vec<u8>,
     body: Buffer,
@@ -73,7 +74,7 @@ pub(super) async fn next_client(listener: &UnixListener) -> UnixStream {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
-            // Too many open files, as a rule.
+            // The usual cause is too many open files.
             Err(_) => sleep(Duration::from_millis(100)).await,
         }
     }
@@ -205,14 +206,15 @@ impl Connection {
         payload: Buffer,
         answer: impl FnOnce(&Self, io::Result<Buffer>) + 'static,
     ) -> io::Result<()> {
-        // No await between this check and the count: a cut waits for every request that has passed it.
+        // Do not await between this check and the increment, because a disconnect must wait for every request
+        // that has passed the check.
         if self.is_cut(*self.daemon.cuts.borrow()) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let is_counted = matches!(self.session.offer.export, Export::Head(_)) && !request.kind.is_query();
         let (connection, weight) = (self.clone(), usize::from(is_counted));
         self.daemon.used.notify_one();
-        // Only the return to zero is awaited.
+        // Notify no one, because waiters care only about the count returning to zero.
         self.daemon.in_flight.send_if_modified(|count| {
             *count += weight;
             false
@@ -233,7 +235,7 @@ impl Connection {
         let (replica, store) = (&self.daemon.replica, self.daemon.store());
         let (range, count) = (from..from.saturating_add(bytes.into()), bytes / 8);
         let nothing = |()| Buffer::default();
-        // Only a head can consult the other replicas.
+        // Refuse unverified blocks only for a head, because only a head can consult the other replicas.
         for needed in kind.needs(range.clone()).filter(|_| matches!(offer.export, Export::Head(_))) {
             if store.has_unverified(needed).await? {
                 return Err(io::Error::other(Unverified));
@@ -319,7 +321,8 @@ impl Connection {
         Ok(numbers(digests))
     }
 
-    /// A read records the damage that it meets. The city then has a head repair it from another replica.
+    /// Reads from a snapshot, and records any damage found. The city then makes a head repair it from another
+    /// replica.
     async fn read_snapshot(&self, from: u64, bytes: u32) -> io::Result<Buffer> {
         let (store, deadline) = (self.daemon.store(), Instant::now() + REPAIRED_WITHIN);
         loop {
@@ -352,7 +355,7 @@ impl Connection {
                     };
                     chunks.map(extent).collect()
                 }
-                // All of it may be data.
+                // Report the whole range of a snapshot as data, because any of it may be.
                 (context, Export::Snapshot(_) | Export::Durable { .. }) => {
                     vec![(bytes, u64::from(context == Context::Depth))]
                 }
@@ -393,7 +396,7 @@ impl Connection {
         ([map::last_chunk_header(kind, handle, start.len() + body.len()), start].concat(), body)
     }
 
-    /// As `errno.h` has it.
+    /// Maps an error to a code of `errno.h`.
     pub(super) fn errno(&self, error: &io::Error) -> Errno {
         match error.kind() {
             _ if is_damage(error) => DAMAGED,

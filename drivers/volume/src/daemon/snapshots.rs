@@ -14,7 +14,8 @@ use crate::{
     snapshots::{Peer, SnapshotTag, WantedSnapshot, protocol, transfer},
 };
 
-/// A failed transfer starts over, so one that never fits must not run all the time.
+/// Backoff for snapshot transfers. A failed transfer starts over, so one that never fits must not run
+/// continuously.
 const RETRY: Backoff = Backoff::from_millis(1_000, 600_000);
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -63,7 +64,8 @@ impl Daemon {
         }
     }
 
-    /// The newest first: each is stored as its difference from the previous one. Returns whether no transfer has failed.
+    /// Receives the missing snapshots, newest first, each stored as its difference from the previous one.
+    /// Returns whether all transfers succeeded.
     async fn receive_missing(&self, wanted: &Wanted) -> bool {
         let mut has_succeeded = true;
         let held = self.replica.snapshots();

@@ -15,21 +15,22 @@ use crate::{
 };
 
 const TICK: Duration = Duration::from_secs(1);
-/// An idle replica only checks that its file is still there.
+/// Tick interval of an idle replica, which only checks that its file still exists.
 const IDLE_TICK: Duration = Duration::from_secs(3);
-/// From the end of one scrub to the start of the next.
+/// Interval from the end of one scrub to the start of the next.
 const SCRUB_INTERVAL_S: u64 = 7 * 24 * 3600;
-/// Nobody waits for the weekly scrub, so it takes at most a quarter of the server's budget: by default 9 TiB a week.
+/// Fraction of the server's background budget that the weekly scrub may use, since no one waits for it: by
+/// default 9 TiB a week.
 const WEEKLY_SHARE: f64 = 0.25;
-/// So often a scrub stores its position, or a waiting one tries to start.
+/// How often a scrub stores its position, or a waiting scrub tries to start.
 const SCRUB_STEP: Duration = Duration::from_secs(60);
-/// The status file has the offsets of so many damaged blocks.
+/// Maximum number of damaged blocks whose offsets the status file lists.
 const LISTED_MAX: usize = 16;
 
 /// Returns when the daemon must end.
 pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
     let recovering = daemon.clone();
-    // What fails here is tried again by each tick.
+    // Whatever fails here is retried at each tick.
     tokio::task::spawn_local(async move { while let Ok(1..) = recovering.store().recover(1).await {} });
     let (mut changed_at, mut logged) = (None, String::new());
     loop {
@@ -40,7 +41,7 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
         if file.nlink() == 0 || file.len() < least {
             return Err(io::Error::other("the replica's file was deleted or truncated"));
         }
-        // An idle disk is not woken.
+        // Verify the header only if the file has changed, so that an idle disk is not woken.
         let time = Some((file.ctime(), file.ctime_nsec()));
         if std::mem::replace(&mut changed_at, time) != time {
             daemon.store().verify_header().await?;
@@ -104,7 +105,7 @@ pub(super) async fn scrub(daemon: Rc<Daemon>) {
     }
 }
 
-/// The node's lock, if a scrub is due and no other replica has the lock.
+/// Returns the node's scrub lock, if a scrub is due and no other replica holds the lock.
 fn weekly_turn(daemon: &Daemon, scrub: Scrub) -> Option<fs::File> {
     let is_due = scrub.offset > 0 || now_s().abs_diff(scrub.ended_at) >= SCRUB_INTERVAL_S;
     let lock = is_due.then(|| scp_host::file::create_private(&daemon.config.scrub_lock))?.ok()?;
@@ -119,7 +120,7 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
             .update_scrub(|scrub| *scrub = if scrub.requested == began.requested { progress } else { *scrub })
             .await
     };
-    // `scpd` then reads the stamp from the disk, and repairs it.
+    // Drop the cached stamp, so that `scpd` reads it from the disk and repairs any damage.
     let file = daemon.config.file.clone();
     tokio::task::spawn_blocking(move || file.parent().map(crate::stamp::drop_cached)).await?;
     while offset < store.header().size_bytes {

@@ -56,7 +56,8 @@ impl Disks {
 
     async fn connect(&self, lun: &Lun) -> Result<scp_model::disk::Device, String> {
         let path = lun::connect(lun.clone()).await?;
-        // An added LUN that was missing, for example because its password has changed.
+        // Mount any previously added disk on this LUN that was missing, for example because its password had
+        // changed.
         let is_on_lun = |disk: &DiskId| self.note(*disk).login.is_some_and(|login| login.lun == *lun);
         for disk in added(&self.dir).into_iter().filter(is_on_lun).filter(|disk| !self.is_mounted(*disk)) {
             if let Err(error) = self.mount(disk).await {
@@ -66,7 +67,7 @@ impl Disks {
         self.device(&path.to_string_lossy()).await
     }
 
-    /// Of all added disks.
+    /// The logins of all added disks.
     pub(super) fn logins(&self) -> Vec<Login> {
         added(&self.dir).into_iter().filter_map(|disk| self.note(disk).login).collect()
     }

@@ -17,7 +17,7 @@ use crate::paths::Paths;
 const COLUMNS: &str = "NAME,TYPE,SIZE,MODEL,RO,MOUNTPOINTS";
 const BY_ID: &str = "/dev/disk/by-id";
 
-/// A block device, as `lsblk --json` tells it.
+/// A block device, as `lsblk --json` reports it.
 #[derive(Debug, Clone, Deserialize)]
 struct Block {
     name: String,
@@ -28,7 +28,7 @@ struct Block {
     ro: bool,
     #[serde(default)]
     mountpoints: Vec<Option<String>>,
-    /// Partitions, and what is made of it: volumes, arrays, encrypted disks.
+    /// Partitions and devices built on this one: logical volumes, arrays and encrypted disks.
     #[serde(default)]
     children: Vec<Block>,
 }
@@ -38,7 +38,7 @@ struct Blocks {
     blockdevices: Vec<Block>,
 }
 
-/// Something that is written on a disk, as `wipefs --json` tells it.
+/// A signature on a disk, as `wipefs --json` reports it.
 #[derive(Debug, Clone, Deserialize)]
 struct Signature {
     #[serde(rename = "type")]
@@ -51,7 +51,7 @@ struct Signatures {
     signatures: Vec<Signature>,
 }
 
-/// All disks, in the order in which the kernel has them.
+/// Lists all disks in the kernel's order.
 pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
     let said = run("lsblk", &["--json", "--bytes", "--paths", "--output", COLUMNS]).await?;
     let blocks = blocks_in(&said)?;
@@ -75,7 +75,8 @@ pub async fn devices(paths: &Paths) -> Result<Vec<Device>, String> {
     Ok(devices)
 }
 
-/// Whole disks, arrays and logical volumes: each once, though `lsblk` shows an array below each of its disks.
+/// Parses whole disks, arrays and logical volumes from the output of `lsblk`. Each is listed once, although
+/// `lsblk` shows an array below each of its disks.
 fn blocks_in(said: &str) -> Result<Vec<Block>, String> {
     fn gather(blocks: Vec<Block>, all: &mut Vec<Block>) {
         for block in blocks {
@@ -97,7 +98,7 @@ impl Block {
         let is_whole = matches!(self.kind.as_str(), "disk" | "loop" | "mpath")
             || self.kind.starts_with("raid")
             || self.kind == "lvm" && logical_volume(Path::new(&self.name)).is_some();
-        // Drives without a medium, and memory that is used as a disk.
+        // Exclude drives without a medium, and RAM disks.
         is_whole && self.size > 0 && !self.name.starts_with("/dev/zram") && !self.name.starts_with("/dev/ram")
     }
 
@@ -164,7 +165,7 @@ fn empty_lvm(path: &str) -> String {
 }
 
 fn use_by_signature(path: &str, said: &str) -> Result<Option<DeviceUse>, String> {
-    // Of an empty disk some releases say nothing at all.
+    // For an empty disk, some releases print nothing at all.
     let told: Signatures = match said.trim() {
         "" => return Ok(None),
         said => serde_json::from_str(said).map_err(|error| format!("wipefs: {error}"))?,
@@ -193,19 +194,21 @@ fn name_in_lvm(path: &Path) -> Option<String> {
     Some(format!("/dev/{}", parts.join("-")))
 }
 
-/// What LVM calls it, if it is a volume for use. Thin pools and the halves of mirrors are not.
+/// The device's LVM name, if it is a usable volume. Thin pools and the halves of mirrors are not.
 fn logical_volume(path: &Path) -> Option<String> {
     let device = std::fs::canonicalize(path).ok()?;
     let uuid =
         std::fs::read_to_string(Path::new("/sys/block").join(device.file_name()?).join("dm/uuid")).ok()?;
-    // `LVM-ID`, and `LVM-ID-tpool` or the like for what LVM keeps to itself. An empty pool has a link all the same.
+    // The UUID is `LVM-ID`, or `LVM-ID-tpool` or similar for LVM's internal volumes. An empty pool has a link
+    // anyway.
     if uuid.strip_prefix("LVM-")?.contains('-') {
         return None;
     }
     name_in_lvm(path).filter(|link| std::fs::canonicalize(link).is_ok_and(|to| to == device))
 }
 
-/// What a device is called whatever else is in the server: by maker, model and serial number, or as LVM does.
+/// A device's persistent name, independent of the server's other devices: by maker, model and serial number,
+/// or its LVM name.
 pub(super) fn lasting_name(path: &Path) -> String {
     if let Some(name) = logical_volume(path) {
         return name;
@@ -214,7 +217,7 @@ pub(super) fn lasting_name(path: &Path) -> String {
     let leads_there =
         |link: &std::fs::DirEntry| std::fs::canonicalize(link.path()).is_ok_and(|to| to == path);
     let names = entries.filter(leads_there).filter_map(|link| link.file_name().into_string().ok());
-    // Some have only a number in their name that nobody finds on the disk.
+    // Rank purely numeric names last, because such a number is not printed on the disk.
     let is_number = |name: &String| {
         ["wwn-", "nvme-eui.", "nvme-nvme.", "dm-", "md-"].iter().any(|it| name.starts_with(it))
     };
@@ -222,7 +225,7 @@ pub(super) fn lasting_name(path: &Path) -> String {
     best.unwrap_or_else(|| path.display().to_string())
 }
 
-/// Whether a device is what somebody calls so: by path, by lasting name, or by a link to it.
+/// Whether `word` names the device: by path, by persistent name, or by a link to it.
 pub(super) fn is_called(device: &Device, word: &str) -> bool {
     let path = match word.starts_with('/') {
         true => word.into(),

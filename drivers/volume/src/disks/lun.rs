@@ -19,17 +19,18 @@ use serde::{Deserialize, Serialize};
 
 use super::tool::{require, run};
 
-/// Where Debian 12 and its successors have the node records.
+/// The directories in which Debian 12 and later store the node records.
 const RECORDS: [&str; 2] = ["/etc/iscsi/nodes", "/var/lib/iscsi/nodes"];
 const CLASSES: &str = "/sys/class";
-/// `scpd` logs in itself, and repeats a login that fails.
+/// Settings of the open-iscsi record. `scpd` logs in itself, and retries a login that fails.
 const SETTINGS: [(&str, &str); 4] = [
     ("node.startup", "manual"),
     ("node.session.scan", "manual"),
     ("node.session.initial_login_retry_max", "1"),
     ("node.conn[0].timeo.login_timeout", "8"),
 ];
-/// The kernel attaches a disk's driver after the scan has returned.
+/// Maximum number of polls for the device. The kernel attaches a disk's driver only after the scan has
+/// returned.
 const DEVICE_POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Formats have their headers within this distance from either end of a device.
@@ -58,7 +59,7 @@ async fn iscsiadm(lun: &Lun, arguments: &[&str]) -> Result<String, String> {
     run("iscsiadm", &[&node, arguments].concat()).await
 }
 
-/// Has a node record for the LUN's target, with these credentials if there are any.
+/// Ensures a node record for the LUN's target, with these credentials if there are any.
 pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, String> {
     require("iscsiadm", "open-iscsi")?;
     let files = || RECORDS.iter().flat_map(|dir| record_files(Path::new(dir), lun)).collect::<Vec<_>>();
@@ -81,7 +82,8 @@ pub(super) async fn prepare(lun: &Lun, chap: Option<&Chap>) -> Result<Prepared, 
 }
 
 impl Prepared {
-    /// The LUN was not added. A mistyped password must not replace one that other disks need at the next boot.
+    /// Reverts the changes when the LUN was not added. A mistyped password must not replace one that other
+    /// disks need at the next boot.
     pub(super) async fn undo(self, lun: &Lun) {
         for (file, former) in &self.former {
             if let Err(error) = write_record(file, former) {
@@ -97,7 +99,8 @@ impl Prepared {
     }
 }
 
-/// The temporary file is outside the target's directory, where open-iscsi would take it for a record.
+/// Writes a record atomically. The temporary file is outside the target's directory, where open-iscsi would
+/// mistake it for a record.
 fn write_record(file: &Path, text: &str) -> io::Result<()> {
     let nodes = file.ancestors().find(|dir| dir.ends_with("nodes")).unwrap_or(file);
     let temporary = nodes.with_file_name("scp-record");
@@ -106,7 +109,8 @@ fn write_record(file: &Path, text: &str) -> io::Result<()> {
     file.parent().map_or(Ok(()), scp_host::file::sync_dir)
 }
 
-/// A record is the file `TARGET/ADDRESS,PORT`, or a file for each interface in `TARGET/ADDRESS,PORT,GROUP/`.
+/// Lists a LUN's record files. A record is the file `TARGET/ADDRESS,PORT`, or a file for each interface in
+/// `TARGET/ADDRESS,PORT,GROUP/`.
 fn record_files(records: &Path, lun: &Lun) -> Vec<PathBuf> {
     let portal = format!("{},{},", lun.portal.ip(), lun.portal.port());
     let is_meant = |path: &PathBuf| format!("{},", name(path)).starts_with(&portal);
@@ -190,7 +194,7 @@ async fn log_out(lun: &Lun) {
     }
 }
 
-/// The kernel answers when the SAN has.
+/// Writes a sysfs attribute. The write returns only when the SAN has responded.
 async fn write_attribute(path: PathBuf, value: String) -> Result<(), String> {
     let write = move || fs::write(&path, value).map_err(|error| format!("{}: {error}", path.display()));
     tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string())?

@@ -13,7 +13,7 @@ enum Step {
     Keep,
 }
 
-/// Has the logical volume with at least that size, and returns its path.
+/// Ensures that the logical volume exists with at least that size, and returns its path.
 pub(super) async fn ensure(group: &str, size_mib: u64) -> Result<String, String> {
     require("lvs", "lvm2")?;
     let columns = "lv_name,lv_size,vg_extent_size,lv_tags";
@@ -22,7 +22,7 @@ pub(super) async fn ensure(group: &str, size_mib: u64) -> Result<String, String>
     let listed = run("lvs", &options).await?;
     let (volume, size) = (format!("{group}/{NAME}"), format!("{size_mib}m"));
     let arguments: (&str, &[&str]) = match step(&listed, size_mib).map_err(|why| format!("{volume} {why}"))? {
-        // Free extents can have the signatures of deleted logical volumes.
+        // Free extents can still carry the signatures of deleted logical volumes, which must be wiped.
         Step::Create => (
             "lvcreate",
             &["--yes", "--wipesignatures", "y", "--addtag", TAG, "--name", NAME, "--size", &size, group],

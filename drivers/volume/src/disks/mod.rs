@@ -52,19 +52,21 @@ use tokio::{
 use self::{lun::Login, tool::run};
 use crate::paths::Paths;
 
-/// By which people recognise the file system.
+/// The label by which people recognise the file system.
 const LABEL: &str = "scp-volumes";
 const COPIES: &str = "copies";
-/// A disk under load answers within seconds; one that is broken may take forever.
+/// Time after which a disk counts as hung. One under load responds within seconds, and a broken one may never
+/// respond.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
-/// Whoever looks waits no longer for a busy disk.
+/// Maximum time that a check waits for a busy disk.
 const LOOK_WITHIN: Duration = Duration::from_secs(2);
-/// What a power cut left in a file system's log is done within that. If not, the kernel goes on, and the next look finds it mounted.
+/// Time allowed for replaying a file system's log after a power cut. If it takes longer, the kernel
+/// continues, and the next check finds the disk mounted.
 const MOUNT_WITHIN: Duration = Duration::from_secs(30);
-/// Of a file system's room: what copies need beside the data in them.
+/// Share of a file system that is reserved for the replicas' overhead.
 const KEPT_PERCENT: u64 = 2;
 
-/// Where the copies are on a disk. It is there when the disk is.
+/// The directory of the replicas on a disk. It exists only while the disk is mounted.
 pub fn copies_dir(disks: &Path, disk: DiskId) -> PathBuf {
     disks.join(disk.to_string()).join("mount").join(COPIES)
 }
@@ -74,7 +76,7 @@ pub(crate) fn added(disks: &Path) -> Vec<DiskId> {
     parsed_names(disks).unwrap_or_default()
 }
 
-/// What nobody uses on each disk that is there, in MiB.
+/// Free space on each disk that is present, in MiB.
 pub fn free_mib(disks: &Path) -> BTreeMap<DiskId, u64> {
     let free = |disk: DiskId| {
         let room = rustix::fs::statvfs(copies_dir(disks, disk)).ok()?;
@@ -83,39 +85,39 @@ pub fn free_mib(disks: &Path) -> BTreeMap<DiskId, u64> {
     added(disks).into_iter().filter_map(free).collect()
 }
 
-/// A copy that is to go from a disk that is not there.
+/// Records that a replica must be removed from a disk that is currently missing.
 pub(crate) fn leave_behind(disks: &Path, disk: DiskId, copy: &str) -> io::Result<()> {
     let left = disks.join(disk.to_string()).join("left");
     make_dir(&left)?;
     replace(&left.join(copy), b"")
 }
 
-/// What is known of a disk while it is not there.
+/// What is remembered about a disk while it is absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Note {
     name: String,
     size_mib: u64,
-    /// If it is a LUN.
+    /// The iSCSI login, if the disk is a LUN.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     login: Option<Login>,
 }
 
 type LoginTask = JoinHandle<Result<PathBuf, String>>;
 
-/// A look at a disk that is in progress.
+/// A disk check in progress.
 #[derive(Clone)]
 struct Check {
     begun: Instant,
     outcome: watch::Receiver<Option<Result<(), String>>>,
 }
 
-/// The disks of this server that hold copies.
+/// The disks of this server that hold replicas.
 pub struct Disks {
     paths: Paths,
     dir: PathBuf,
     checks: Mutex<BTreeMap<DiskId, Check>>,
     away: Mutex<BTreeSet<DiskId>>,
-    /// Held while one is added, removed or mounted.
+    /// Held while a disk is added, removed or mounted.
     change: tokio::sync::Mutex<()>,
     logging_in: tokio::sync::Mutex<BTreeMap<DiskId, LoginTask>>,
 }
@@ -132,12 +134,12 @@ impl Disks {
         }
     }
 
-    /// Those that could not be used when they were looked at last.
+    /// The disks that were unusable at the last check.
     pub fn away(&self) -> BTreeSet<DiskId> {
         lock(&self.away).clone()
     }
 
-    /// All that were added, each mounted if it can be.
+    /// Returns the state of all added disks, and mounts each if possible.
     pub async fn look(&self) -> Vec<(DiskId, DiskSeen)> {
         let mut all = Vec::new();
         for disk in added(&self.dir) {
@@ -153,7 +155,8 @@ impl Disks {
 
     async fn use_disk(&self, disk: DiskId) -> Result<(), String> {
         {
-            // Whoever formats one takes minutes, and mounts it.
+            // Do not wait for the lock: its holder may be formatting a disk, which takes minutes, and mounts
+            // it afterwards.
             let Ok(_change) = self.change.try_lock() else {
                 let is_missing = self.away().contains(&disk) && !self.is_mounted(disk);
                 return if is_missing { Err("it is missing".into()) } else { Ok(()) };
@@ -168,7 +171,7 @@ impl Disks {
         };
         place::end_users(&self.paths, disk).await;
         let at = self.mountpoint(disk);
-        // It is remounted by the next look, if it can be.
+        // The next check remounts the disk if possible.
         if let Err(error) = run("umount", &["--lazy", &at.to_string_lossy()]).await {
             tracing::warn!(%disk, error, "a disk that failed stays mounted");
         }
@@ -184,7 +187,8 @@ impl Disks {
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Another file system begins there. XFS that has shut down after an I/O error fails every `stat`.
+    /// Whether a file system is mounted at the disk's mount point. XFS that has shut down after an I/O error
+    /// fails every `stat`.
     fn is_mounted(&self, disk: DiskId) -> bool {
         let on = |path: &Path| fs::metadata(path).map(|it| it.dev());
         match on(&self.mountpoint(disk)) {
@@ -210,7 +214,7 @@ impl Disks {
         self.settle(disk, Path::new(device)).map_err(|error| error.to_string())
     }
 
-    /// Copies that were removed while the disk was missing.
+    /// Deletes the replicas that were removed while the disk was missing.
     fn clear(&self, disk: DiskId) -> io::Result<()> {
         let (copies, left) = (copies_dir(&self.dir, disk), self.dir.join(disk.to_string()).join("left"));
         for left in fs::read_dir(left).into_iter().flatten().flatten() {
@@ -220,7 +224,7 @@ impl Disks {
         Ok(())
     }
 
-    /// Takes note of a disk that was just mounted.
+    /// Records a disk that was just mounted.
     fn settle(&self, disk: DiskId, device: &Path) -> io::Result<()> {
         let copies = copies_dir(&self.dir, disk);
         scp_host::file::make_durable_dir(&copies)?;
@@ -236,7 +240,7 @@ impl Disks {
         Ok(())
     }
 
-    /// Whether something can be written to it.
+    /// Checks that the disk is writable.
     async fn check(&self, disk: DiskId) -> Result<(), String> {
         let begin = || {
             let (told, outcome) = watch::channel(None);
@@ -314,7 +318,7 @@ impl Disks {
         noted().map_err(|error| error.to_string())
     }
 
-    /// What somebody began to add who was killed before the disk was formatted.
+    /// Forgets disks whose addition was killed before they were formatted.
     fn forget_unfinished(&self, known: &BTreeSet<DiskId>) {
         for disk in added(&self.dir) {
             if !known.contains(&disk) && !self.is_mounted(disk) {
@@ -330,9 +334,9 @@ impl Disks {
             replace(&self.dir.join(disk.to_string()).join("disk.json"), &serde_json::to_vec(&note)?)
         };
         noted().map_err(|error| error.to_string())?;
-        // Never by force: it refuses by itself what is in use, or has anything on it.
+        // Never force: `mkfs.xfs` itself refuses a device that is in use, or has anything on it.
         let uuid = format!("uuid={disk}");
-        // Without discarding what was there, which takes minutes on some.
+        // Do not discard the old contents, which takes minutes on some disks.
         let formatted = run("mkfs.xfs", &["-q", "-K", "-m", &uuid, "-L", LABEL, &device.path]).await;
         let mounted = match formatted {
             Ok(_) => self.mount(disk).await,
@@ -344,7 +348,7 @@ impl Disks {
         mounted
     }
 
-    /// Lets go of a disk that holds nothing: it is unused afterwards. Of one that is missing nothing is known any more.
+    /// Releases an empty disk, which is unused afterwards. A missing disk is forgotten.
     pub async fn remove(&self, disk: DiskId) -> Result<(), String> {
         let _change = self.change.lock().await;
         if self.is_mounted(disk) {
@@ -366,7 +370,7 @@ impl Disks {
         Ok(())
     }
 
-    /// Removes what is on the system disk of it, and nothing else: the mount point has to be empty.
+    /// Removes only the disk's records on the system disk. The mount point must be empty.
     fn forget(&self, disk: DiskId) -> io::Result<()> {
         let own = self.dir.join(disk.to_string());
         ignore_missing(fs::remove_dir(own.join("mount")))?;
@@ -388,7 +392,7 @@ fn refusal(path: &str, what: &str, empty_with: Option<String>) -> String {
     }
 }
 
-/// A full disk still answers.
+/// Checks that a file can be written. A full disk counts as working.
 fn written(file: &Path) -> Result<(), String> {
     use std::io::Write;
     let write = || {

@@ -30,7 +30,7 @@ fn name(volume: ResourceId, epoch: Epoch) -> String {
     format!("{volume}-{}", epoch.0)
 }
 
-/// Where a new copy is made, for which there is a directory already.
+/// Creates and returns the directory for a new replica's file.
 pub(crate) fn prepare(
     paths: &Paths,
     volume: ResourceId,
@@ -42,7 +42,7 @@ pub(crate) fn prepare(
     if !copies.is_dir() {
         return Err(io::Error::other(format!("disk {disk} is missing: scpctl storage list")));
     }
-    // Not with its parents: those are there when the disk is.
+    // Do not create the parents: they exist when the disk is mounted.
     let dir = copies.join(name(volume, epoch));
     match fs::create_dir(&dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -51,7 +51,7 @@ pub(crate) fn prepare(
     Ok(dir)
 }
 
-/// The copy that was made in `place` is what is found in its own directory from now on.
+/// Links the replica's own directory to the replica that was created in `place`.
 pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
     if place == dir {
         return Ok(());
@@ -63,8 +63,8 @@ pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
     fs::rename(&half, dir.join(file.file_name().expect("a file has a name")))
 }
 
-/// Makes the replica's directory lead to its file, if that is on an added disk: the link is lost when the system disk is
-/// restored. Fails while the added disk is missing.
+/// Ensures that the replica's directory links to its file, if that is on an added disk, because the link is
+/// lost when the system disk is restored. Fails while the added disk is missing.
 pub(crate) fn locate(
     paths: &Paths,
     volume: ResourceId,
@@ -86,19 +86,20 @@ pub(crate) fn locate(
     Ok(())
 }
 
-/// Where the file of a copy really is.
+/// The actual directory of a replica's file.
 pub(crate) fn dir_of_file(dir: &Path) -> PathBuf {
     let leads_to = fs::read_link(file_in(dir)).ok();
     leads_to.and_then(|file| Some(file.parent()?.to_owned())).unwrap_or_else(|| dir.to_owned())
 }
 
-/// The added disk that a copy is on.
+/// The added disk that a replica is on.
 pub(crate) fn disk_of(paths: &Paths, dir: &Path) -> Option<DiskId> {
     let file = fs::read_link(file_in(dir)).ok()?;
     file.strip_prefix(paths.disks()).ok()?.iter().next()?.to_str()?.parse().ok()
 }
 
-/// Removes a copy, with its file. If that is on a disk that does not let it go, it goes when the disk is back.
+/// Removes a replica and its file. If the file's disk is unavailable, the file is removed when the disk
+/// returns.
 pub(crate) fn remove(paths: &Paths, volume: ResourceId, epoch: Epoch) -> io::Result<()> {
     let (dir, disks) = (paths.copy(volume, epoch), paths.disks());
     let (own, name) = (disk_of(paths, &dir), name(volume, epoch));
@@ -115,7 +116,7 @@ pub(crate) fn remove(paths: &Paths, volume: ResourceId, epoch: Epoch) -> io::Res
     fs::remove_dir_all(dir)
 }
 
-/// Ends what has copies on a disk open. Their heads go on with other copies, or wait.
+/// Kills the processes that have replicas on a disk open. Their heads continue with other replicas, or wait.
 pub(crate) async fn end_users(paths: &Paths, disk: DiskId) {
     for volume in volumes_in(&paths.data).unwrap_or_default() {
         let epochs = epochs(paths, volume).unwrap_or_default();

@@ -5,20 +5,20 @@ use std::{io::ErrorKind, time::Duration};
 use scp_host::program::{self, Limit};
 use tokio::process::Command;
 
-/// Whoever asked has given up long before.
+/// Time limit. The caller has given up long before.
 const LIMIT: Limit = Limit::Deadline(Duration::from_secs(300));
-/// Where Debian has them; `scpd` may have been started with less.
+/// Debian's directories for these tools; `scpd` may have been started with a shorter path.
 const SEARCH_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// Lines that come before the cause of a failure.
 const PREAMBLES: [&str; 2] = ["WARNING", "iscsiadm: Could not login to"];
 
-/// What a program printed; if it failed, what it said first.
+/// Returns a program's output or, if it failed, its first message.
 pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", SEARCH_PATH).env("LC_ALL", "C");
-    // What was where some seconds ago may be another disk by now.
+    // Disable blkid's cache: a device path of some seconds ago may be another disk by now.
     command.env("BLKID_FILE", "/dev/null");
-    // The warning would hide the cause of a failure.
+    // Suppress LVM's warning about open descriptors, which would hide the cause of a failure.
     command.env("LVM_SUPPRESS_FD_WARNINGS", "1");
     let output =
         program::output(command.kill_on_drop(true), LIMIT).await.map_err(|error| match error.kind() {
@@ -32,7 +32,7 @@ pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, Str
     let said = String::from_utf8_lossy(&said);
     let is_cause = |line: &&str| !line.is_empty() && !PREAMBLES.iter().any(|it| line.starts_with(it));
     let first = said.lines().map(str::trim).find(is_cause).unwrap_or("it failed");
-    // Most begin with their own name.
+    // Most tools prefix their messages with their own name.
     let first = first.strip_prefix(program).map_or(first, |rest| rest.trim_start_matches([':', ' ']));
     Err(format!("{program}: {first}"))
 }

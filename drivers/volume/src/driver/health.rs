@@ -33,7 +33,7 @@ impl Volumes {
         let volumes = volumes_in(&self.paths().run).unwrap_or_default().into_iter();
         let processes = volumes.flat_map(|volume| [Process::Head(volume), Process::StorageDaemon(volume)]);
         let mut due: Vec<Process> = processes.chain([Process::Gateway]).collect();
-        // Half an interval less, so that a call that comes slightly early does not postpone the round.
+        // Subtract half an interval, so that a call that comes slightly early does not postpone the round.
         if !watchdog.start_round(HEALTHY_PROBE_INTERVAL - PROBE_INTERVAL / 2) {
             due.retain(|it| watchdog.suspects(&self.pid_file(*it)));
         }
@@ -67,7 +67,7 @@ impl Volumes {
         }
     }
 
-    /// Each request is answered by the event loop that also moves the guest's data.
+    /// Pings a process. The answer comes from the same event loop that moves the guest's data.
     async fn ping(&self, process: Process) -> io::Result<()> {
         match process {
             Process::Gateway => {
@@ -76,7 +76,7 @@ impl Volumes {
                 gate::answer(&mut stream).await
             }
             Process::Head(volume) => orders::ask(&self.paths().head_socket(volume)).await.map(drop),
-            // Not QMP: the monitor serves one client at a time, in a thread of its own.
+            // Avoid QMP: the monitor serves one client at a time, in a thread of its own.
             Process::StorageDaemon(volume) => {
                 client::probe(&mut UnixStream::connect(self.paths().copy_socket(volume)).await?).await
             }

@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LastHead {
     pub(super) epoch: Epoch,
-    /// None: the driver has not ended the head.
+    /// `None` if the driver has not stopped the head.
     pub(super) ended: Option<Ended>,
 }
 
@@ -40,7 +40,7 @@ impl LastHead {
     }
 }
 
-/// Exists from before a head is recorded until its process has started.
+/// Guard that exists from before a head is recorded until its process has started.
 pub(super) struct Starting<'a>(&'a Volumes, ResourceId);
 
 impl Drop for Starting<'_> {
@@ -74,7 +74,8 @@ impl Volumes {
         tokio::task::spawn_blocking(write).await?
     }
 
-    /// Replaces a damaged record. Unless a head runs, the ordered one may have run before, so it is recorded as lost.
+    /// Replaces a damaged record of the last head. Unless a head is running, the requested head may have run
+    /// before, so it is recorded as lost.
     pub(super) async fn repair_last_head(&self, order: &EnsureHead) -> io::Result<()> {
         let volume = order.volume;
         let is_new = || order.is_waiting() || self.waiting_head(volume).is_some();

@@ -77,8 +77,9 @@ impl Volumes {
         Call::Take(volume, tag).send(&mut stream).await
     }
 
-    /// Has this node's replica remove the snapshots up to index `as_of` that are not wanted, and receive those that it lacks, in
-    /// the background. `wanted` starts with the oldest. The call must be repeated, because a new process has no list.
+    /// Makes this node's replica remove the unwanted snapshots up to index `as_of`, and receive those that it
+    /// lacks, in the background. `wanted` starts with the oldest. The call must be repeated, because a new
+    /// process has no list.
     pub async fn keep_snapshots(
         &self,
         volume: ResourceId,
@@ -95,13 +96,13 @@ impl Volumes {
         native::request(self.paths(), volume, Request::KeepSnapshots(wanted)).await
     }
 
-    /// The snapshots of this node's replica. None: it has no process that knows snapshots.
+    /// The snapshots of this node's replica, or `None` if it has no process that supports snapshots.
     pub fn snapshots(&self, volume: ResourceId) -> Option<Vec<HeldSnapshot>> {
         process::find(&self.paths().copy_pid(volume))?;
         Status::read(self.paths(), volume)?.snapshots
     }
 
-    /// Fails with [`io::ErrorKind::NotFound`] if that replica lacks the snapshot.
+    /// Opens a snapshot for reading. Fails with [`io::ErrorKind::NotFound`] if the replica lacks it.
     pub async fn read_snapshot(&self, lineage: Lineage, id: u128, from: Peer) -> io::Result<FrozenVolume> {
         if from.0 == self.config.me {
             let stream =

@@ -18,7 +18,8 @@ impl Volumes {
         volumes
     }
 
-    /// Closes the head, unless it is waiting for a copy. Only for a node that reaches the city: the guest needs the next grant.
+    /// Closes the head, unless it is waiting for a replica. Call it only on a node that reaches the city,
+    /// because the guest needs the next epoch.
     pub async fn replace_head(&self, volume: ResourceId) -> io::Result<()> {
         let _turn = self.heads.write().await;
         let said = orders::ask(&self.paths().head_socket(volume)).await?;

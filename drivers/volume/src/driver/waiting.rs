@@ -21,7 +21,7 @@ impl Volumes {
         self.paths().running(volume).join("waiting")
     }
 
-    /// The head that waits here, if its process is there.
+    /// The fact of the head that waits here for a migrating guest, if its process is running.
     pub(super) fn waiting_head(&self, volume: ResourceId) -> Option<HeadFact> {
         let epoch = Epoch(fs::read_to_string(self.waiting_note(volume)).ok()?.parse().ok()?);
         process::find(&self.head_pid(volume)).map(|_| HeadFact { volume, epoch, run: HeadRun::Waiting })
@@ -38,7 +38,8 @@ impl Volumes {
         self.start_head(order).await
     }
 
-    /// The head is about to get an order, or to be replaced. Returns whether the one of this epoch was waiting.
+    /// Ends the waiting state of a head that is about to be configured or replaced. Returns whether the head
+    /// of this epoch was waiting.
     pub(super) fn end_waiting(&self, volume: ResourceId, epoch: Epoch) -> bool {
         let was_waiting = self.waiting_head(volume).is_some_and(|head| head.epoch == epoch);
         let _ = fs::remove_file(self.waiting_note(volume));

@@ -25,14 +25,15 @@ use crate::{
     nbd::{Kind, REQUEST_BYTES_MAX, Reply, Request, server},
 };
 
-/// QEMU has 16 requests in progress. Whoever sends more waits.
+/// Maximum number of a guest's requests in progress, beyond which it waits. QEMU has 16.
 const ASKED_MAX: usize = 64;
-/// It holds 16 small requests. Most of a large one passes it by, without being copied.
+/// The buffer holds 16 small requests. Most of a large one bypasses it without being copied.
 const BUFFER_BYTES: usize = 80 << 10;
-/// A guest that asks for nothing for so long is at rest.
+/// A guest that sends no request for this long is idle.
 const AT_REST: Duration = Duration::from_millis(10);
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// A trim under a snapshot copies its data. Larger trims take turns, in pieces, or a replica would seem stuck.
+/// Largest trim that runs in one piece. A trim under a snapshot copies its data, so larger trims are split
+/// up, or a replica would seem stuck.
 const SMALL_ZERO_BYTES: u64 = 1 << 20;
 const ZERO_PIECE_BYTES: u64 = scp_store::REGION_BYTES;
 /// `EINVAL` of `errno.h`.
@@ -52,7 +53,7 @@ impl Asked {
     }
 }
 
-/// Where the answers of one connection go.
+/// The channel for the replies of one connection.
 #[derive(Clone)]
 pub(super) struct Answers {
     sender: mpsc::UnboundedSender<(Reply, Bytes)>,
@@ -60,7 +61,7 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// For requests that do not come from a guest.
+    /// Creates a channel for requests that do not come from a guest.
     pub(super) fn channel() -> (Self, mpsc::UnboundedReceiver<(Reply, Bytes)>) {
         let (sender, receiver) = mpsc::unbounded_channel();
         (Self { sender, room: Arc::new(Semaphore::new(0)) }, receiver)
@@ -90,7 +91,8 @@ pub(super) fn serve(
         chown(socket, Some(user), Some(group))?;
     }
     tokio::spawn(async move {
-        // The process can outlive the head. QEMU must then connect to the next one.
+        // Stop listening when the head closes, because the process can outlive it, and QEMU must then connect
+        // to the next head.
         while let Some(Ok((stream, _))) =
             tokio::select! { accepted = listener.accept() => Some(accepted), () = events.closed() => None }
         {
@@ -127,7 +129,8 @@ async fn speak(
     }
 }
 
-/// When the volume has grown and the guest waits for nothing: it is told the size when it reconnects.
+/// Resolves when the volume has grown and the guest has no request in flight. It gets the new size when it
+/// reconnects.
 async fn grown_and_at_rest(mut size: watch::Receiver<u64>, room: &Semaphore) {
     if size.changed().await.is_err() {
         std::future::pending::<()>().await;
@@ -148,7 +151,7 @@ async fn ask(
     answers: Answers,
 ) -> io::Result<()> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
-    // They end with the connection: a later piece could erase what the next connection has written.
+    // Trims end with the connection: a later piece could erase what the next connection has written.
     let (mut trims, turn) = (JoinSet::new(), Arc::new(Semaphore::new(1)));
     loop {
         let mut head = [0; 28];
@@ -166,7 +169,7 @@ async fn ask(
             Kind::Flush => Some(Command::Flush),
             Kind::Read if is_inside && bytes <= REQUEST_BYTES_MAX => Some(Command::Read(range)),
             Kind::Write if is_inside => Some(Command::Write(range)),
-            // What a guest gives back reads as zeros: copies would differ otherwise.
+            // Trimmed ranges must read as zeros, or the replicas would differ.
             Kind::Zero | Kind::Trim if is_inside => Some(Command::Zero(range)),
             Kind::Read | Kind::Write | Kind::Zero | Kind::Trim | Kind::BlockStatus => None,
             Kind::RegionDigests | Kind::BlockDigests | Kind::Damage | Kind::Checksum | Kind::Expect => None,
@@ -205,7 +208,8 @@ async fn ask(
     }
 }
 
-/// Gives no answer if the head closes: the guest repeats the request with the next head.
+/// Zeroes a range in pieces. Sends no reply if the head closes, so that the guest repeats the request with
+/// the next head.
 async fn zero_in_pieces(
     range: Range,
     turn: Arc<Semaphore>,

@@ -13,16 +13,17 @@ use tokio::sync::oneshot;
 use super::{Event, Head};
 use crate::core::{Command, Errno, Ticket};
 
-/// Far below the 30 s after which guests give up on a disk. A hold usually takes a fraction of a second.
+/// Maximum time for which the guest's requests are held back, far below the 30 s after which guests give up
+/// on a disk. A hold usually takes a fraction of a second.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Hold {
     id: u64,
-    /// None while requests are in flight.
+    /// `None` while requests are in flight.
     flush: Option<Ticket>,
     /// Notified once every replica in sync has all acknowledged writes on disk.
     held: Option<oneshot::Sender<()>>,
-    /// Bounded by the requests that a guest's connection may have in flight.
+    /// Held requests. Their number is bounded by what a guest's connection may have in flight.
     waiting: Vec<Event>,
 }
 
@@ -41,7 +42,7 @@ impl Hold {
 }
 
 impl Head {
-    /// Dropping `held` refuses the hold.
+    /// Starts holding back the guest's requests. Dropping `held` tells the caller that the hold was rejected.
     pub(super) fn begin_hold(&mut self, id: u64, held: oneshot::Sender<()>) {
         if self.hold.is_none() && self.closing.is_none() && self.core.sync().is_ready {
             self.hold = Some(Hold { id, flush: None, held: Some(held), waiting: Vec::new() });
@@ -58,13 +59,14 @@ impl Head {
         true
     }
 
-    /// Starts what a waiting head has held, once it is ready. Returns whether the head has closed.
+    /// Starts the requests that a waiting head has held back, once it is ready. Returns whether the head has
+    /// closed.
     pub(super) fn release_early(&mut self) -> bool {
         let early = self.early.take_if(|_| self.core.sync().is_ready);
         early.into_iter().flatten().any(|request| self.take(request))
     }
 
-    /// Returns whether the head has closed.
+    /// Ends a hold. Returns whether the head has closed.
     pub(super) fn release(&mut self, id: u64) -> bool {
         let Some(hold) = self.hold.take_if(|hold| hold.id == id) else { return false };
         hold.waiting.into_iter().any(|request| self.take(request))

@@ -32,10 +32,11 @@ use crate::{
     paths::Paths,
 };
 
-/// A replica is not handed over during a snapshot or a conversion, and may arrive on this node later.
+/// Retry interval for moving the local replica into the head's process. The replica is not handed over during
+/// a snapshot or a conversion, and may arrive on this node later.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// It is set once the replica is in this process.
+/// Set once the replica runs in this process.
 pub(super) type Local = Arc<OnceLock<Connector>>;
 
 pub(super) fn is_this_process(pid_file: &std::path::Path) -> bool {
@@ -45,7 +46,7 @@ pub(super) fn is_this_process(pid_file: &std::path::Path) -> bool {
 /// Returns when the hosted replica has ended, or the head has closed without one.
 pub(super) async fn run(config: &Config, mut said: watch::Receiver<Said>, local: Local) {
     let paths = config.paths();
-    // Only then: the start of a guest does not wait for this.
+    // Wait until the head is connected, so that the guest's start does not wait for this.
     let is_connected = |said: &Said| said.sync.is_ready && !said.sync.lost.contains(&config.me);
     let (turn, opening) = loop {
         if said.has_changed().is_err() || said.wait_for(is_connected).await.is_err() {
@@ -73,20 +74,22 @@ pub(super) async fn run(config: &Config, mut said: watch::Receiver<Said>, local:
     if let Err(error) = ended {
         tracing::warn!(%error, "the local replica has failed");
     }
-    // Nobody else writes this file while it names a running process. If it stays, the watchdog kills this process.
+    // Remove the pid file, or the watchdog would kill this process. No other process writes it while it names
+    // a running process.
     if is_this_process(&pid) {
         let _ = fs::remove_file(pid);
     }
 }
 
-/// None: this node has no replica that could be handed over.
+/// Returns `None` if this node has no replica that could be handed over.
 async fn request(paths: &Paths, config: &Config) -> io::Result<Option<(Turn, Opening)>> {
     let volume = config.volume;
     if !native::is_serving(paths, volume) || !copy::admits(paths, volume, (config.me, config.epoch)) {
         return Ok(None);
     }
     let turn = Turn::take(paths, volume).await?;
-    // The head has yet to connect after another switch.
+    // Wait while an earlier switch of the replica's process is incomplete, that is, until the head has
+    // reconnected.
     if paths.switching(volume).exists() {
         return Ok(None);
     }

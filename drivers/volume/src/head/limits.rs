@@ -14,7 +14,8 @@ static THROTTLE: Mutex<Throttle> = Mutex::new(Throttle::new(IoLimits { iops: 0, 
 
 struct Throttle {
     limits: IoLimits,
-    /// For requests and for bytes: when the allowance will have paid for everything that was admitted.
+    /// For requests and for bytes: the time at which the rate limit will have caught up with everything
+    /// admitted so far.
     paid_at: [Option<Instant>; 2],
 }
 
@@ -43,7 +44,7 @@ pub(super) fn set(limits: IoLimits) {
     }
 }
 
-/// Waits until a request that transfers so many bytes may start.
+/// Waits until a request of this size may start.
 pub(super) async fn wait(bytes: u32) {
     let now = Instant::now();
     let start = lock(&THROTTLE).admit(now, bytes);

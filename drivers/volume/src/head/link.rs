@@ -38,11 +38,11 @@ use crate::{
     paths::Paths,
 };
 
-/// Between two tries: most breaks are over by then.
+/// Delay between connection attempts. Most interruptions are over by then.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Before a replica whose disk is full is tried again.
+/// Pause before a replica whose disk is full is tried again.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
-/// For TCP and TLS. Opening the replica also waits for its disk, and has [`STUCK_AFTER`].
+/// Timeout for TCP and TLS. Opening the replica also waits for its disk, and has [`STUCK_AFTER`].
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// One list of damaged blocks is repaired within this time.
 const DAMAGE_INTERVAL: Duration = Duration::from_secs(2);
@@ -51,17 +51,17 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// Something to tell a copy.
+/// A request to send to a replica.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) ticket: Ticket,
     pub(super) kind: Kind,
     pub(super) range: Range,
-    /// What is written.
+    /// The data to write.
     pub(super) bytes: Bytes,
-    /// What the replica stores after this flush.
+    /// The mark that the replica stores after this flush.
     pub(super) mark: Option<Mark>,
-    /// Who gets the answer, if not the core.
+    /// The recipient of the response, if not the core.
     pub(super) caller: Option<oneshot::Sender<Result<Bytes, Errno>>>,
 }
 
@@ -69,7 +69,7 @@ impl Sent {
     pub(super) fn new(ticket: Ticket, command: Command, bytes: Bytes, mark: Option<Mark>) -> Self {
         let (kind, range) = match command {
             Command::Read(range) => (Kind::Read, range),
-            // A copy of nothing but zeros takes no space.
+            // Send a write of only zeros as a zero request, which takes no space.
             Command::Write(range) if scp_store::is_zero(&bytes) => (Kind::Zero, range),
             Command::Write(range) => (Kind::Write, range),
             Command::Zero(range) => (Kind::Zero, range),
@@ -101,17 +101,17 @@ enum Data {
 /// The connections to one replica.
 struct Connection {
     data: Data,
-    /// To its server, if that is another one.
+    /// Connection for pinging the replica's server, if that is another node.
     ping: Option<Box<dyn Stream>>,
-    /// None: its server runs release 0.2.
+    /// `None` if the replica's server runs release 0.2.
     marks: Option<Box<dyn Stream>>,
-    /// Of the replica, in bytes.
+    /// Size of the replica, in bytes.
     size: u64,
     proof: Proof,
     witnesses: WitnessRecord,
 }
 
-/// Where a copy is, and who asks for it.
+/// A replica's location, and the head that connects to it.
 #[derive(Debug, Clone)]
 pub(super) struct Link {
     pub(super) node: NodeId,
@@ -125,7 +125,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Keeps it up until nobody listens any more.
+    /// Maintains the link until the event receiver is gone.
     pub(super) async fn keep(self, events: mpsc::UnboundedSender<Event>) {
         let (mut told, mut switched) = (String::new(), None);
         loop {
@@ -168,7 +168,8 @@ impl Link {
         }
     }
 
-    /// Connects again if the replica has announced its absence. Until then it counts as slow, not as lost, so it stays in sync.
+    /// Reconnects if the replica has announced a planned interruption. Meanwhile it counts as slow, not as
+    /// lost, so it stays in sync.
     async fn await_switch(&self) -> Option<Connection> {
         let is_announced = async {
             if self.node == self.me {
@@ -223,7 +224,8 @@ impl Link {
             let size = client::open(&mut data, &export).await?;
             ((Data::Socket(data), size), Some(ping))
         };
-        // Last: if the storage daemon is replaced before the proof is read, the data connection breaks.
+        // Read the proof last, so that the data connection breaks if the storage daemon is replaced before
+        // then.
         let mut marks = self.gateway().await?;
         let greeting = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
         let marks = greeting.is_some().then_some(marks);
@@ -232,7 +234,7 @@ impl Link {
         Ok(Connection { data, ping, marks, size, proof, witnesses })
     }
 
-    /// Returns the replica's size too.
+    /// Opens the local replica, and also returns its size.
     async fn open_local(&self, export: &str) -> io::Result<(Data, u64)> {
         if let Some(connector) = self.local.get()
             && let Some(direct) = connector.connect(export).await
@@ -250,7 +252,7 @@ impl Link {
         Allocation::read(|| self.look(), &copy::export_of(self.epoch)).await
     }
 
-    /// None: the replica cannot be compared by checksums.
+    /// Returns `None` if the replica cannot be compared by checksums.
     pub(super) async fn checksums(&self) -> io::Result<Option<Checksums<Box<dyn Stream>>>> {
         Checksums::open_to_compare(self.look().await?, &copy::export_of(self.epoch)).await
     }
@@ -259,7 +261,7 @@ impl Link {
         Checksums::open(self.look().await?, &copy::export_of(self.epoch)).await?.damage(offset).await
     }
 
-    /// Lists the replica's damaged blocks for the head to repair, again and again.
+    /// Repeatedly lists the replica's damaged blocks for the head to repair.
     pub(super) async fn list_damage(self, events: mpsc::UnboundedSender<Event>) {
         let mut offset = 0;
         loop {
@@ -274,7 +276,7 @@ impl Link {
         }
     }
 
-    /// A connection to the replica beside the one for writes.
+    /// Opens a connection to the replica in addition to the one for writes.
     async fn look(&self) -> io::Result<Box<dyn Stream>> {
         if self.node == self.me {
             return Ok(Box::new(UnixStream::connect(self.paths.copy_socket(self.volume)).await?));
@@ -309,7 +311,8 @@ impl Link {
                 return flushed.send((ticket, mark)).map_err(io::Error::other);
             }
             let node = self.node;
-            // A head that has ended has dropped its sender too.
+            // Ignore send errors: a head that has ended has also dropped its sender, which ends this
+            // connection.
             match in_flight.lock().pending.remove(&ticket).map(|pending| pending.request) {
                 Some(Sent { caller: Some(caller), .. }) => drop(caller.send(result)),
                 Some(request) if matches!(result, Err(UNVERIFIED)) => {
@@ -427,7 +430,7 @@ pub(super) async fn compare(one: Link, other: Link) -> io::Result<Blocks> {
     Ok(allocation.differences(&other.allocation().await?))
 }
 
-/// Where the gate of a node is.
+/// The address of a node's gateway.
 pub(super) fn gate_address(address: IpAddr, port: u16) -> SocketAddr {
     SocketAddr::new(address, port)
 }

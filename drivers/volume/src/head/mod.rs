@@ -52,16 +52,17 @@ use crate::{
     paths::Paths,
 };
 
-/// Replicas store a new mark so often while the guest writes. It costs each of them two flushes.
+/// Interval at which replicas store a new mark while the guest writes. It costs each of them two flushes.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// A new mark is reported at most so often: each report is an entry in the Raft log.
+/// Minimum interval between reports of a new mark, because each is an entry in the Raft log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Events that are taken together.
+/// Maximum number of events handled in one batch.
 const TOGETHER_MAX: usize = 256;
-/// Whoever closes a head gets its answer, notes it, and ends the process. If that one has crashed, it ends by itself.
+/// The caller that closes a head gets its response, records it, and ends the process. If the caller has
+/// crashed, the head exits by itself after this time.
 const ENDS_AFTER: Duration = Duration::from_secs(5);
 
-/// What the process is started with.
+/// The startup configuration of the process.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Config {
     pub volume: ResourceId,
@@ -71,12 +72,12 @@ pub struct Config {
     pub data: PathBuf,
     pub run: PathBuf,
     pub identity: PathBuf,
-    /// TCP port of the gates of all nodes.
+    /// TCP port of the gateways of all nodes.
     pub gate_port: u16,
     /// An earlier head has run since the node was started, so its guest may still be running.
     #[serde(default)]
     pub is_successor: bool,
-    /// Its guest is being migrated here, and connects before the first order.
+    /// The head's guest is being migrated here, and connects before the first order.
     #[serde(default)]
     pub is_waiting: bool,
 }
@@ -88,11 +89,11 @@ impl Config {
 }
 
 enum Event {
-    /// It replaces the previous connection, if that was not reported as lost.
+    /// A new connection, which replaces the previous one unless that was reported as lost.
     Connected {
         node: NodeId,
         sender: mpsc::UnboundedSender<Sent>,
-        /// Of the copy, in bytes.
+        /// Size of the replica, in bytes.
         size: u64,
         proof: Proof,
         witnesses: WitnessRecord,
@@ -114,7 +115,7 @@ enum Event {
         offsets: Vec<u64>,
     },
     Unverified(unverified::Progress),
-    /// A guest asks for something, and is answered under its own number.
+    /// A guest's request, which is answered under its own handle.
     Asked {
         command: Command,
         bytes: Bytes,
@@ -129,16 +130,16 @@ enum Event {
     ZeroDamaged(oneshot::Sender<zero_damaged::Outcome>),
     Probe(oneshot::Sender<Result<(), probe::Fault>>),
     Order(Box<EnsureHead>),
-    /// To end in order.
+    /// Requests a graceful shutdown.
     Close(oneshot::Sender<()>),
     /// See [`hold`]. The number identifies the hold.
     Hold(u64, oneshot::Sender<()>),
     Release(u64),
 }
 
-/// Bytes that belong to a ticket.
+/// The data buffer of one request.
 struct Kept {
-    /// Where in the volume they begin; none: they were read, and are written elsewhere as a whole.
+    /// The data's offset in the volume; `None` if it was read, and is written elsewhere as a whole.
     from: Option<u64>,
     bytes: Bytes,
 }
@@ -152,19 +153,19 @@ struct Head {
     senders: BTreeMap<NodeId, (mpsc::UnboundedSender<Sent>, u64)>,
     /// A task for each replica that the order calls damaged.
     damage_listers: tokio::task::JoinSet<()>,
-    /// Connected replicas that may have unverified blocks which nothing is settling.
+    /// Connected replicas that may have unverified blocks which no task is resolving yet.
     unswept: BTreeSet<NodeId>,
     /// Replicas for which recording the witnesses has started on the present connection.
     recorded: BTreeSet<NodeId>,
-    /// The newest order.
+    /// The newest configuration from the city.
     order: Option<Box<EnsureHead>>,
-    /// In bytes, as the guest is told.
+    /// The volume's size in bytes, as reported to the guest.
     size: watch::Sender<u64>,
     kept: HashMap<Ticket, Kept>,
     asked: HashMap<Ticket, Asked>,
     refusals: probe::Refusals,
     said: watch::Sender<Said>,
-    /// The mark in `said`, and since when.
+    /// The mark in the published status, and when it was set.
     reported: (Mark, Instant),
     closing: Option<Closing>,
     hold: Option<Hold>,
@@ -172,9 +173,10 @@ struct Head {
     early: Option<Vec<Event>>,
 }
 
-/// A head that closes takes no new requests, finishes those that it has, and flushes: then its copies are equal.
+/// The state of a closing head. It accepts no new requests, finishes the current ones and flushes, which
+/// leaves its replicas identical.
 struct Closing {
-    /// None while requests are in progress.
+    /// `None` while requests are in progress.
     flush: Option<Ticket>,
     done: oneshot::Sender<()>,
 }
@@ -256,7 +258,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
 }
 
 impl Head {
-    /// Whether it is over.
+    /// Handles an event, and returns whether the head has finished.
     fn take(&mut self, event: Event) -> bool {
         match event {
             Event::Connected { node, sender, size, proof, witnesses } => {
@@ -285,9 +287,10 @@ impl Head {
             Event::Compared { node, differing } => self.core.compared(node, differing),
             Event::Damaged { node, offsets } => self.core.repair(node, offsets),
             Event::Unverified(progress) => self.follow_settlement(progress),
-            // QEMU repeats it with the next head.
+            // Drop the request while closing. QEMU repeats it with the next head.
             Event::Asked { .. } | Event::ReadOrZero { .. } if self.closing.is_some() => {}
-            // No write has been acknowledged yet. QEMU flushes when it is ended, and would hang.
+            // Answer immediately, since no write has been acknowledged yet. QEMU flushes when it exits, and
+            // would otherwise hang.
             Event::Asked { command: Command::Flush, answers, handle, .. } if self.early.is_some() => {
                 answers.give(handle, Ok(Bytes::new()));
             }
@@ -362,7 +365,7 @@ impl Head {
             damaged.map(|(link, _)| link.clone().list_damage(self.events.clone())).collect();
     }
 
-    /// Carries out what the core wants. Answers whether it is over.
+    /// Executes the core's actions. Returns whether the head has finished.
     fn act(&mut self) -> bool {
         let mut is_over = false;
         for action in self.core.actions() {
@@ -377,7 +380,7 @@ impl Head {
                 }
                 Action::Forget { ticket } => drop(self.kept.remove(&ticket)),
                 Action::Compare { node, with } => self.compare(node, with),
-                // The link notices that nobody sends any more, and reconnects.
+                // The link notices that its sender is gone, and reconnects.
                 Action::Disconnect { node } => drop(self.senders.remove(&node)),
             }
         }
@@ -403,7 +406,7 @@ impl Head {
             _ => Bytes::new(),
         };
         if let Some((sender, _)) = self.senders.get(&node) {
-            // A link that broke just now says so itself.
+            // A link that has just broken reports that itself.
             let _ = sender.send(Sent::new(ticket, command, bytes, self.core.mark_of(ticket)));
         }
     }
@@ -428,7 +431,7 @@ impl Head {
         }
         let Some(Asked { command, answers, handle, .. }) = self.asked.remove(&ticket) else { return false };
         self.refusals.record(command, result);
-        // What was written is not sent back.
+        // Only reads return data; written data is not sent back.
         let read = self.kept.get(&ticket).filter(|kept| kept.from.is_none());
         let bytes = read.map(|kept| kept.bytes.clone());
         answers.give(handle, result.map(|()| bytes.unwrap_or_default()));
@@ -441,7 +444,8 @@ impl Head {
         let (events, settlement) = (self.events.clone(), self.settlement(with));
         tokio::spawn(async move {
             let compared = async {
-                // First: the source's blocks must not change after they have been compared.
+                // Resolve unverified blocks first, because the source's blocks must not change after they
+                // have been compared.
                 settlement.ok_or(io::ErrorKind::NotConnected)?.sweep(&other).await?;
                 link::compare(one, other).await
             };
@@ -454,7 +458,7 @@ impl Head {
         });
     }
 
-    /// The guest may use what was added when every copy that it writes to has it.
+    /// Offers the larger size to the guest once every replica that it writes to has grown.
     fn grow(&self) {
         let Some(order) = self.order.as_ref().filter(|order| order.size_mib << 20 > *self.size.borrow())
         else {
@@ -472,7 +476,7 @@ impl Head {
         self.core.needs_tick() || self.core.sync().mark > self.reported.0
     }
 
-    /// Says what is new.
+    /// Publishes the head's status if it has changed.
     fn tell(&mut self) {
         let (mut sync, missing_mib): (HeadSync, u64) = (self.core.sync(), self.core.missing_bytes() >> 20);
         sync.size_mib = *self.size.borrow() >> 20;

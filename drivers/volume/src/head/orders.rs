@@ -13,10 +13,10 @@ use tokio::{
 
 use super::{Config, Event, HOLD_MAX, Traffic, probe::Fault, zero_damaged};
 
-/// Of a head that lives; a flush may take longer.
+/// Response timeout for a live head. A flush may take longer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 const ZEROED_WITHIN: Duration = Duration::from_secs(20);
-/// A head flushes at most 32 MiB when it is closed.
+/// Timeout for closing a head, which flushes at most 32 MiB.
 const CLOSED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,14 +39,14 @@ enum Told {
     Probe,
 }
 
-/// What a head says of itself.
+/// The status that a head reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Said {
     pub epoch: Epoch,
     pub sync: HeadSync,
-    /// What its stale copies lack, as far as it is known.
+    /// Data that the stale replicas lack, as far as it is known.
     pub missing_mib: u64,
-    /// Release of its program.
+    /// Release of the head's binary.
     pub software: String,
 }
 
@@ -70,7 +70,7 @@ pub(super) fn serve(
         while let Ok((stream, _)) = listener.accept().await {
             connection += 1;
             let (events, said) = (events.clone(), said.clone());
-            // Whoever breaks off is not waited for.
+            // Do not wait for a client that breaks off.
             tokio::spawn(async move { drop(obey(stream, connection, &events, said).await) });
         }
     });
@@ -203,9 +203,9 @@ pub async fn close(socket: &Path) -> io::Result<()> {
 pub struct Held {
     lines: Lines<BufReader<UnixStream>>,
     pub epoch: Epoch,
-    /// The revision that the head acted on when its replicas were flushed.
+    /// The configuration revision that the head had when its replicas were flushed.
     pub revision: u64,
-    /// Replicas that it could not reach then.
+    /// Replicas that the head could not reach at that time.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -240,7 +240,7 @@ async fn request(lines: &mut Lines<BufReader<UnixStream>>, told: &Told, refused:
     }
 }
 
-/// Hands on what it says, until it ends.
+/// Forwards the head's status reports until it exits.
 pub async fn follow(socket: &Path, mut hear: impl FnMut(Said)) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket).await?;
     stream.write_all(format!("{}\n", serde_json::to_string(&Told::Follow)?).as_bytes()).await?;

@@ -23,22 +23,22 @@ use crate::{
     nbd::Kind,
 };
 
-/// A disk may make no progress for so long when it is busy or spins up.
+/// How long a disk may make no progress, as when it is busy or spins up.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// The limit for one request while others complete, or while this server is overloaded.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(60);
-/// A server that owes an answer for so long is pinged.
+/// A server is pinged once a reply has been outstanding for this long.
 const PING_AFTER: Duration = Duration::from_millis(100);
-/// The time for a ping's answer, unless earlier pings were slow.
+/// Timeout of a ping, unless earlier pings were slow.
 pub(super) const ALIVE_WITHIN: Duration = Duration::from_millis(500);
 const ALIVE_WITHIN_MAX: Duration = Duration::from_secs(5);
-/// The slowest ping lengthens the time-out for so long.
+/// How long the slowest ping keeps the timeout extended.
 const SLOW_PING_LASTS: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct Pending {
     pub(super) since: Instant,
-    /// How many bytes the answer has.
+    /// Size of the reply in bytes.
     pub(super) length: usize,
     pub(super) request: Sent,
 }
@@ -53,7 +53,8 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// Records an answer. Reads and flushes can succeed on a disk that hangs, so they are progress only in their turn.
+    /// Records a response. Reads and flushes can succeed on a hung disk, so they count as progress only if
+    /// they were the oldest request.
     pub(super) fn record(&mut self, ticket: Ticket, error: Option<Errno>) {
         let is_write = self.pending.get(&ticket).is_some_and(|pending| pending.request.kind == Kind::Write);
         self.is_full |= error == Some(NO_SPACE);
@@ -63,7 +64,7 @@ impl Requests {
         }
     }
 
-    /// `age` is that of the oldest request.
+    /// Whether the replica is stuck. `age` is the age of the oldest request.
     fn is_stuck(&self, age: Duration, is_overloaded: fn() -> bool) -> bool {
         let stalled_for = self.progressed_at.map_or(age, |at| at.elapsed().min(age));
         age > REQUEST_AGE_MAX || stalled_for > STUCK_AFTER && !is_overloaded()
@@ -117,7 +118,7 @@ impl InFlight {
             stream.flush().await?;
             stream.read_u8().await.map(drop)
         };
-        // A congested link may drop the ping while it delivers answers.
+        // Excuse a late ping if responses still arrive, because a congested link may drop the ping.
         let is_excused =
             || self.lock().answered_at.is_some_and(|at| at.elapsed() < limit) || patience::is_overloaded();
         patience::extended(limit, echo, is_excused)

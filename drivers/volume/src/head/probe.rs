@@ -11,7 +11,7 @@ use crate::core::{Command, Errno, Range};
 
 /// `ENOSPC` of `errno.h`.
 pub(super) const NO_SPACE: Errno = 28;
-/// A volume does not work while a request has waited for so long.
+/// A volume counts as not working while a request has waited for this long.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// A guest repeats a refused write within this time, even one that its hypervisor has paused.
 const REFUSAL_LASTS: Duration = Duration::from_secs(20);
@@ -62,7 +62,7 @@ impl Head {
         if let Some((_, errno, _)) = self.refusals.write.filter(|(.., at)| at.elapsed() < REFUSAL_LASTS) {
             return drop(done.send(Err(failed(errno))));
         }
-        // Earlier probes count too, so they do not pile up.
+        // Earlier probes count as waiting requests too, so that probes do not pile up.
         if !self.core.sync().is_ready || self.asked.values().any(|asked| asked.since.elapsed() >= WAIT_MAX) {
             return drop(done.send(Err(waiting)));
         }

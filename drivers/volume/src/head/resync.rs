@@ -7,15 +7,17 @@ use tokio::time::Instant;
 
 use crate::core::Core;
 
-/// Two pieces are in flight to a replica. At 100 Mbit/s, a guest's write queues behind them for 42 ms.
+/// Size of one resync copy. Two are in flight to a replica, so at 100 Mbit/s a guest's write queues behind
+/// them for 42 ms.
 const PIECE_BYTES: u64 = 256 << 10;
 /// How often a resync that waits tries to continue.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A head then offers its slot to others, so that a short resync does not wait for a long one.
+/// Time after which a head offers its resync slot to other heads, so that a short resync does not wait for a
+/// long one.
 const TURN: Duration = Duration::from_secs(1);
 
 pub(super) struct Pacer {
-    /// With the time at which it was taken.
+    /// The resync slot, with the time at which it was taken.
     slot: Option<(Slot, Instant)>,
     paused_until: Instant,
 }
@@ -25,7 +27,8 @@ impl Pacer {
         Self { slot: None, paused_until: Instant::now() }
     }
 
-    /// Starts as many pieces as the budget and the core allow.
+    /// Starts as many resync copies as the server's background budget and the limit on copies in flight
+    /// allow.
     pub(super) fn advance(&mut self, core: &mut Core) {
         if !core.has_work() {
             self.slot = None;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub(super) static READS: Counter = Counter::new();
 pub(super) static WRITES: Counter = Counter::new();
 
-/// What a head's guest has asked for since the head started.
+/// The I/O that a head's guest has requested since the head started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     pub reads: u64,

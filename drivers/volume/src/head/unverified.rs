@@ -32,9 +32,9 @@ use crate::{
     nbd::{Kind, checksums::numbers},
 };
 
-/// Blocks that are replaced together, and so share their syncs.
+/// Maximum number of blocks that are replaced together, and so share their syncs.
 const REPLACED_MAX: usize = 32;
-/// After a connection has broken: the head learns of that meanwhile.
+/// Pause after a connection has broken, during which the head learns of it.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SWEEP_PAUSE: Duration = Duration::from_secs(5);
 
@@ -62,7 +62,7 @@ pub(super) enum Failure {
     Refused(Errno),
 }
 
-/// One connection to a replica. It does not keep that open.
+/// A handle to a replica's connection, which does not keep the connection open.
 #[derive(Clone)]
 pub(super) struct Connection {
     node: NodeId,
@@ -71,7 +71,7 @@ pub(super) struct Connection {
 
 impl Connection {
     async fn call(&self, kind: Kind, from: u64, length: u64, bytes: Bytes) -> Result<Bytes, Failure> {
-        /// Beyond the core's tickets.
+        /// Start beyond the range of the core's tickets.
         static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
         let (ticket, (caller, answer)) = (NEXT.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         let range = Range { from, to: from + length };
@@ -86,7 +86,7 @@ impl Connection {
     }
 }
 
-/// None: the witness has nothing to offer. Its block is damaged, or it is a qcow2 replica.
+/// Returns `None` if the witness has nothing to offer: its block is damaged, or it is a qcow2 replica.
 fn offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match answer {
         Err(Failure::Refused(_)) => Ok(None),
@@ -94,16 +94,18 @@ fn offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
     }
 }
 
-/// A replica and its witnesses.
+/// Resolves (settles) a replica's unverified blocks against its witnesses, the replicas that may have them
+/// verified.
 pub(super) struct Settlement {
     replica: Connection,
     witnesses: Vec<Connection>,
-    /// [`REGION_BYTES`], or a block while a witness is absent: as little as possible is accepted without it.
+    /// Unit of settlement: [`REGION_BYTES`], or one block while a witness is absent, so that as little as
+    /// possible is accepted without it.
     unit: u64,
 }
 
 impl Settlement {
-    /// Whole blocks of one region.
+    /// Resolves the unverified blocks in a range of whole blocks within one region.
     async fn settle(&self, range: Range) -> Result<(), Failure> {
         let mut own =
             if self.witnesses.is_empty() { Vec::new() } else { self.replica.entries(range).await? };
@@ -123,14 +125,15 @@ impl Settlement {
         self.replica.call(Kind::Accept, range.from, range.bytes(), Bytes::new()).await.map(drop)
     }
 
-    /// Returns the offset, unless the witness cannot read the block.
+    /// Replaces a block with the witness's version. Returns the offset, unless the witness cannot read the
+    /// block.
     async fn replace(&self, witness: &Connection, offset: u64) -> Result<Option<u64>, Failure> {
         let read = witness.call(Kind::Read, offset, BLOCK_BYTES, Bytes::new()).await;
         let Some(block) = offered(read)? else { return Ok(None) };
         self.replica.call(Kind::Replace, offset, BLOCK_BYTES, block).await.map(|_| Some(offset))
     }
 
-    /// Settles the blocks whose contents a request needs.
+    /// Resolves the unverified blocks whose contents a request needs.
     async fn prepare(&self, kind: Kind, range: Range) -> Result<(), Failure> {
         for needed in kind.needs(range.from..range.to) {
             let (mut from, end) =
@@ -144,10 +147,11 @@ impl Settlement {
         Ok(())
     }
 
-    /// Settles all unverified blocks, and removes the record of witnesses. `link` is the replica's.
+    /// Resolves all unverified blocks, and removes the witness record. `link` is the replica's link.
     pub(super) async fn sweep(&self, link: &Link) -> io::Result<()> {
         let Some(mut lister) = link.checksums().await? else {
-            // A replica with checksums refuses too while it serves no head. It has then cut the connection, so this fails.
+            // A replica with checksums also refuses while it serves no head. In that case it has cut the
+            // connection, so this flush fails.
             let flushed = self.replica.call(Kind::Flush, 0, 0, Bytes::new()).await;
             return flushed.map(drop).map_err(io::Error::other);
         };
@@ -167,7 +171,7 @@ impl Settlement {
 }
 
 impl Head {
-    /// None: the replica is not connected.
+    /// Returns `None` if the replica is not connected.
     pub(super) fn settlement(&self, node: NodeId) -> Option<Settlement> {
         let connection = |node| Some(Connection { node, sender: self.senders.get(&node)?.0.downgrade() });
         let witnesses = self.core.witnesses(node);
@@ -181,7 +185,7 @@ impl Head {
     pub(super) fn follow_settlement(&mut self, progress: Progress) {
         match progress {
             Progress::Refused { node, request } => {
-                // Otherwise the core repeats the request on the next connection.
+                // If the replica is disconnected, the core repeats the request on its next connection.
                 let Some(settlement) = self.settlement(node) else { return };
                 let events = self.events.clone();
                 tokio::spawn(async move {
@@ -209,8 +213,8 @@ impl Head {
         }
     }
 
-    /// Starts to settle all blocks of each replica in sync that has newly connected, once its witnesses are there. Until then
-    /// the replica records who they are.
+    /// Starts resolving the unverified blocks of each newly connected in-sync replica, once its witnesses are
+    /// connected. Until then, the replica records who they are.
     pub(super) fn sweep(&mut self) {
         let current: Vec<NodeId> =
             self.unswept.iter().copied().filter(|node| self.core.is_current(*node)).collect();
@@ -248,7 +252,8 @@ impl Head {
     }
 }
 
-/// Has a replica recover all its regions. That can take longer than a request on the guest's connection may.
+/// Makes a replica recover all its regions. That can take longer than a request on the guest's connection
+/// may.
 async fn recover(link: Link, events: UnboundedSender<Event>) -> io::Result<()> {
     let Some(mut lister) = link.checksums().await? else { return Ok(()) };
     let mut offset = 0;

@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{Event, Head, guest::Answers, link::Link};
 
-/// So many blocks of one replica's list are tried for each request. Zeroing one costs a flush.
+/// Number of blocks from one replica's list that are tried per request. Zeroing one costs a flush.
 const BLOCKS_MAX: usize = 256;
 
 /// The offsets of the zeroed blocks.
@@ -14,7 +14,7 @@ pub(super) type Outcome = Result<Vec<u64>, String>;
 
 impl Head {
     pub(super) fn zero_damaged(&self, done: oneshot::Sender<Outcome>) {
-        // Any replica's list has the blocks that are damaged on all.
+        // Any replica's list will do, because it includes the blocks that are damaged on all replicas.
         let link = self.links.values().next().filter(|_| self.core.sync().is_ready);
         let Some((link, _)) = link else { return drop(done.send(Err("the volume is not open yet".into()))) };
         let (link, events) = (link.clone(), self.events.clone());
@@ -32,7 +32,7 @@ async fn run(link: &Link, events: &mpsc::UnboundedSender<Event>) -> io::Result<V
         drop(events.send(Event::ReadOrZero { offset, answers }));
         match answer.recv().await {
             Some((reply, read)) if reply.error == 0 => zeroed.extend(read.is_empty().then_some(offset)),
-            // The next request meets the failure again.
+            // Return the blocks zeroed so far; the next request will report the failure.
             _ if !zeroed.is_empty() => break,
             Some(_) => {
                 let why = "a replica has failed or is not in sync, and may have them intact; bring it back, or remove it";

@@ -43,12 +43,14 @@ use crate::{
 /// The name of the export that a conversion reads.
 pub(crate) const EXPORT: &str = "convert";
 const PIECE_BYTES: u64 = 1 << 20;
-/// The head is cut off after a round that copied no more than this.
+/// A conversion disconnects the head for its final round once a round has copied no more than this.
 const LAST_ROUND_BYTES: u64 = 16 << 20;
-/// A guest that writes faster than the conversion copies is not slowed down: the conversion is repeated later.
+/// Maximum number of rounds. A guest that writes faster than the conversion copies is not throttled; the
+/// conversion is retried later.
 const ROUNDS_MAX: usize = 100;
 const FROZEN_PAUSE: Duration = Duration::from_secs(10);
-/// Guests pause when the disk is full, so a conversion leaves a twentieth of it free, or this much.
+/// Upper bound of the space that a conversion leaves free, which is otherwise a twentieth of the disk. Guests
+/// pause when the disk is full.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
 const RETRY: Backoff = Backoff::from_millis(1_000, 3_600_000);
 
@@ -61,7 +63,7 @@ struct Entry {
 #[derive(Clone, Default)]
 pub(crate) struct Conversions {
     entries: Arc<Mutex<BTreeMap<ResourceId, Entry>>>,
-    /// One runs at a time.
+    /// Lets only one conversion run at a time.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -76,7 +78,7 @@ impl Conversions {
         self.entries().contains_key(&volume)
     }
 
-    /// Under the replica's lock, so no switch follows.
+    /// Cancels a conversion. The caller holds the replica's lock, so no switch can follow.
     pub(crate) fn cancel(&self, volume: ResourceId) {
         if let Some(entry) = self.entries().remove(&volume) {
             entry.is_over.store(true, Ordering::SeqCst);
@@ -93,7 +95,8 @@ impl Conversions {
         let conversion =
             Conversion { copies: copies.clone(), order: order.clone(), is_over: is_over.clone() };
         let turn = self.turn.clone();
-        // A store stays on one thread. Until its turn, a conversion needs none.
+        // Each attempt runs on its own thread, because a store cannot move between threads. A waiting
+        // conversion needs no thread.
         tokio::spawn(async move {
             let mut failures = 0;
             while conversion.ensure_wanted().is_ok() {
@@ -135,7 +138,7 @@ impl Conversion {
         self.ensure_wanted().map(|()| turn)
     }
 
-    /// A switch would end a snapshot that a backup is reading.
+    /// Takes the replica's lock, unless a backup is reading a snapshot, which a switch would end.
     async fn lock_unless_frozen(&self) -> io::Result<Option<Turn>> {
         let turn = self.lock().await?;
         Ok((!frozen::is_frozen(&self.copies.paths, self.order.volume)).then_some(turn))
@@ -201,7 +204,7 @@ impl Conversion {
         ))
     }
 
-    /// Those that only the old file has. None is taken under the replica's lock.
+    /// The snapshots that only the old file has. None is taken under the replica's lock.
     fn missing_snapshots(&self, replica: &Replica) -> Vec<SnapshotTag> {
         let tags = Status::read(&self.copies.paths, self.order.volume).map(|status| status.tags);
         tags.into_iter().flatten().filter(|tag| replica.find_snapshot(tag.id).is_none()).collect()
@@ -241,7 +244,7 @@ impl Conversion {
                 }
                 offset = end;
             }
-            // Later rounds must overtake the guest, and have no limit.
+            // Throttle only the first round, because later rounds must outpace the guest's writes.
             if source.is_in_first_round() && are_zero.contains(&false) {
                 background::spend(range.bytes()).await;
             }
@@ -264,11 +267,11 @@ impl Conversion {
         }
     }
 
-    /// Under the replica's lock.
+    /// Must be called under the replica's lock.
     async fn finish(&self, mut source: Source<'_>, replica: Replica) -> io::Result<()> {
         let (paths, volume, files) = (&self.copies.paths, self.order.volume, self.files());
         source.verify()?;
-        // A new stamp would hide the doubt about a restored file.
+        // Refuse a file that may have been restored, because its new stamp would hide that doubt.
         if !matches!(files.proof()?.trust, Trust::Running | Trust::Restarted) {
             return Err(io::Error::other("no head has confirmed the replica since its files were modified"));
         }

@@ -16,7 +16,8 @@ use sha2::{Digest as _, Sha256};
 use super::{file_in, header_of, image, is_native};
 use crate::{copy::BASE, paths::Paths, stamp::BASE_LENGTH};
 
-/// Fails if the image under the replica is damaged: its data would get valid checksums. This blocks while it reads.
+/// Fails if the replica's base image is damaged, because its data would otherwise get valid checksums. This
+/// blocks while it reads.
 pub(crate) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> {
     let Some((_, digest)) = order.base else { return Ok(()) };
     match has_digest(&dir.join(BASE), digest)? {
@@ -51,7 +52,7 @@ fn verify_unpacked(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// None: the replica has no file in the platform's format that can be read.
+/// Returns `None` if the replica has no readable file in the platform's format.
 fn image_bytes(dir: &Path) -> Option<u64> {
     let file = Some(file_in(dir)).filter(|file| is_native(file))?;
     header_of(&file).ok().map(|header| header.image_bytes)
@@ -67,7 +68,7 @@ pub(crate) fn unlink_unused_image(paths: &Paths, dir: &Path) -> io::Result<bool>
     if image_bytes(dir) != Some(0) {
         return Ok(false);
     }
-    // First: with it, a missing image is a defect.
+    // Remove this record first, because with it a missing image counts as a defect.
     if found(fs::remove_file(dir.join(BASE_LENGTH)))?.is_some() {
         sync_dir(dir)?;
     }

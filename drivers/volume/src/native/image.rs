@@ -19,7 +19,7 @@ use crate::{copy::BASE, paths::Paths};
 
 pub(crate) const UNPACKED: &str = "base.raw";
 
-/// VMs are often created together, from one image.
+/// Serialises unpacking, because VMs are often created together from one image.
 static UNPACKING: Mutex<()> = Mutex::new(());
 
 fn shared_dir(paths: &Paths) -> PathBuf {
@@ -42,7 +42,7 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
         return Ok(Some(own));
     }
     let _turn = lock(&UNPACKING);
-    // An image that was fetched again because it was damaged has another inode.
+    // Include the inode in the name, because an image that was fetched again after damage has a new inode.
     let shared = shared_dir(paths).join(format!("{digest}-{}.raw", fs::metadata(&base)?.ino()));
     ignore_missing(fs::remove_file(&own))?;
     if !is_complete(&shared) || fs::hard_link(&shared, &own).is_err() {
@@ -79,11 +79,12 @@ pub(crate) fn open_raw(
 
 fn unpack(image: &Path, raw: &Path) -> io::Result<()> {
     let unfinished = raw.with_extension("raw.new");
-    // The qemu-img of an earlier scpd may still write to it.
+    // Remove the file first, because a qemu-img started by an earlier `scpd` may still be writing to it.
     ignore_missing(fs::remove_file(&unfinished))?;
     fs::File::create(&unfinished)?;
     close_to_others(&unfinished)?;
-    // Gigabytes of dirty pages would stall every other sync on the disk, including the Raft log's.
+    // Use direct I/O, because gigabytes of dirty pages would stall every other sync on the disk, including
+    // the Raft log's.
     let is_direct = rustix::fs::fcntl_setfl(fs::File::open(&unfinished)?, rustix::fs::OFlags::DIRECT).is_ok();
     let mut convert = scp_host::priority::background("qemu-img");
     convert.args(["convert", "-f", "qcow2", "-O", "raw", "-t", if is_direct { "none" } else { "unsafe" }]);

@@ -45,16 +45,17 @@ use crate::{
 
 /// The file of a replica in this format.
 pub(crate) const FILE: &str = "disk.raw";
-/// The same while it is being created or converted.
+/// Name of the replica's file while it is being created or converted.
 pub(crate) const UNFINISHED: &str = "disk.raw.new";
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Until the process listens.
+/// Time allowed until the process listens.
 const UP_WITHIN: Duration = Duration::from_secs(20);
 
-/// What a node needs for such replicas. The default can control running ones, and start none.
+/// What a node needs for replicas in the platform's format. The default can control running ones, but start
+/// none.
 #[derive(Clone, Default)]
 pub struct Native {
-    /// The program that can be a replica's process.
+    /// The executable that is started as a replica's process.
     program: PathBuf,
     keys: Keyring,
     pub(crate) conversions: convert::Conversions,
@@ -71,7 +72,7 @@ impl Native {
         Ok(self.key(order, format)?.map(|key| Cipher::new(key.bytes())))
     }
 
-    /// Fails while the city is locked.
+    /// Returns the volume's key. Fails while the city is locked.
     fn key(
         &self,
         order: &EnsureReplica,
@@ -108,7 +109,7 @@ pub(crate) fn header_of(file: &Path) -> io::Result<Header> {
     Header::read(&fs::File::open(file)?)
 }
 
-/// Whether the replica's process is, or last was, one of ours. This reads no disk.
+/// Whether the replica's process is, or last was, the platform's own daemon. This reads no disk.
 pub(crate) fn is_serving(paths: &Paths, volume: ResourceId) -> bool {
     paths.copy_control(volume).exists()
 }
@@ -123,7 +124,8 @@ pub(crate) fn is_hosted(paths: &Paths, volume: ResourceId) -> bool {
         .is_some_and(|pid| Some(pid) == process::find(&paths.head_pid(volume)))
 }
 
-/// Under the replica's lock. Ends the daemon of a replica in any format. A head that has it inside continues, unless it hangs.
+/// Stops the daemon of a replica in any format. A head that hosts the replica keeps running, unless it hangs.
+/// The caller holds the replica's lock.
 pub(crate) async fn end_daemon(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     if is_hosted(paths, volume) {
         // The daemon may be ending by itself.
@@ -133,7 +135,7 @@ pub(crate) async fn end_daemon(paths: &Paths, volume: ResourceId) -> io::Result<
     process::kill(&paths.copy_pid(volume)).await
 }
 
-/// What the replica's process has published; none: it has not opened its file.
+/// The status that the replica's process has published; `None` if it has not opened its file.
 pub(crate) fn status(paths: &Paths, volume: ResourceId) -> Option<ReplicaFile> {
     Status::read(paths, volume).map(|status| status.file)
 }
@@ -165,13 +167,13 @@ impl Copies {
         let mut header =
             Header::new(size_bytes, image.as_ref().map_or(0, |it| it.length()), cipher.as_deref());
         header.scrub.ended_at = now_s();
-        // Far from that of any other file that the replica has had.
+        // Pick a generation far from that of any other file that the replica has had.
         header.generation = RandomState::new().hash_one(size_bytes) >> 1;
         Store::create(&*disk, header).await?;
         Store::open(disk, image, cipher).await
     }
 
-    /// Starts the process of a file that has passed its check. It serves nobody yet.
+    /// Starts the process of a file that has passed its check. It serves no head yet.
     pub(crate) async fn start_native(&self, order: &EnsureReplica, files: &ReplicaFiles) -> io::Result<()> {
         let (paths, volume) = (&self.paths, order.volume);
         let file = paths.copy(volume, order.epoch).join(FILE);
@@ -200,7 +202,7 @@ impl Copies {
         let replica = Supervised::at(paths.copy_pid(volume));
         replica.start(Command::new(&self.native.program).arg(STORE).arg(serde_json::to_string(&config)?))?;
         let listens = replica.until_listening(POLL_INTERVAL, &config.control);
-        // If it does not, the request fails.
+        // If the daemon does not start listening, the request below fails.
         let _ = scp_host::patience::timeout(UP_WITHIN, listens).await;
         let opened = request(paths, volume, Request::Open { key: key.map(|key| key.bytes().to_vec()) }).await;
         if opened.is_err() {

@@ -19,11 +19,12 @@ use crate::{
 pub(super) struct Source<'a> {
     paths: &'a Paths,
     volume: ResourceId,
-    /// Its pid file. Another process would not know what has changed.
+    /// Contents of the source's pid file. The process must stay the same, because another one would not know
+    /// which blocks have changed.
     process: Vec<u8>,
     /// The number of rounds that have started.
     rounds: u64,
-    /// What the first round copies.
+    /// The blocks that the first round copies.
     pub(super) first_round: map::Selection<'static>,
 }
 
@@ -46,13 +47,14 @@ impl<'a> Source<'a> {
         self.rounds == 1
     }
 
-    /// Under the replica's lock.
+    /// Must be called under the replica's lock.
     pub(super) fn verify(&self) -> io::Result<()> {
         let is_same = Self::new(self.paths, self.volume)?.process == self.process;
         if is_same { Ok(()) } else { Err(io::Error::other("the replica's process was restarted")) }
     }
 
-    /// Under the replica's lock. Ends the current round of tracking, and starts the next one without a gap.
+    /// Ends the current round of tracking, and starts the next one without a gap. The caller holds the
+    /// replica's lock.
     pub(super) async fn next_round(&mut self) -> io::Result<()> {
         self.verify()?;
         let round = self.rounds;
@@ -78,7 +80,8 @@ impl<'a> Source<'a> {
         monitor.order("block-export-add", export).await.map(drop)
     }
 
-    /// What has to be copied: in the first round [`Self::first_round`], and then what the previous round changed.
+    /// The blocks to copy: [`Self::first_round`] in the first round, and then what changed during the
+    /// previous round.
     pub(super) async fn blocks(&self) -> io::Result<Blocks> {
         let mut stream = UnixStream::connect(self.paths.copy_socket(self.volume)).await?;
         let changes = self.rounds.checked_sub(2).map(|round| format!("qemu:dirty-bitmap:{}", bitmap(round)));
@@ -94,7 +97,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Under the replica's lock. Removes what any conversion has left in the replica's process.
+/// Removes what any conversion has left in the replica's process. The caller holds the replica's lock.
 pub(super) async fn stop_tracking(paths: &Paths, volume: ResourceId) -> io::Result<()> {
     if is_serving(paths, volume) {
         return request(paths, volume, Request::StopTracking).await;

@@ -13,13 +13,13 @@ use crate::{
 pub(crate) struct Status {
     #[serde(flatten)]
     pub(crate) file: ReplicaFile,
-    /// Of the first damaged blocks, in bytes from the start of the volume.
+    /// Offsets of the first damaged blocks, in bytes from the start of the volume.
     #[serde(default)]
     pub(crate) damaged_offsets: Vec<u64>,
-    /// None: the process is of release 0.3.
+    /// `None` if the process belongs to release 0.3.
     #[serde(default)]
     pub(crate) snapshots: Option<Vec<HeldSnapshot>>,
-    /// Of the complete snapshots, in the order of their serials.
+    /// Tags of the complete snapshots, in the order of their serials.
     #[serde(default)]
     pub(crate) tags: Vec<SnapshotTag>,
 }
@@ -29,7 +29,8 @@ impl Status {
         stamp::read(&paths.copy_status(volume)).ok()?
     }
 
-    /// For the log of `scpd`: that of the replica's process does not survive a reboot.
+    /// Writes changes to the log of `scpd`, because the log of the replica's process does not survive a
+    /// reboot.
     pub(crate) fn log_changes(&self, volume: ResourceId, before: Option<&Self>) {
         let (now, offsets) = (self.file.storage, &self.damaged_offsets);
         let is_known = before.is_some_and(|before| {

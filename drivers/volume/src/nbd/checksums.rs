@@ -8,9 +8,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::{Kind, Reply, Request, client};
 use crate::core::{BLOCK_BYTES, Blocks, Range};
 
-/// Appended to the name of a head's export. A qcow2 replica has no such export, nor has one whose files were copied.
+/// Suffix for the name of a head's export. A qcow2 replica has no such export, nor has one whose files were
+/// copied.
 pub const COMPARED: &str = "/compared";
-/// The most numbers in one reply.
+/// Maximum count of numbers in one reply.
 pub const NUMBERS_MAX: u32 = 1024;
 
 /// The numbers in a reply.
@@ -30,7 +31,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
         Ok(Self { stream, size })
     }
 
-    /// None: the replica cannot be compared by checksums.
+    /// Returns `None` if the replica cannot be compared by checksums.
     pub async fn open_to_compare(stream: S, export: &str) -> io::Result<Option<Self>> {
         match Self::open(stream, &format!("{export}{COMPARED}")).await {
             Err(error) if error.kind() == client::REFUSED => Ok(None),
@@ -62,7 +63,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
         Ok(offsets)
     }
 
-    /// The positions at which the two replicas answer differently.
+    /// The positions at which the two replicas report different digests.
     async fn differing(
         &mut self,
         other: &mut Self,
@@ -79,8 +80,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
             .collect())
     }
 
-    /// Flushes both replicas, and finds the blocks in which they differ. Writes may go on, if each goes to both: every byte is
-    /// then either written to both, or was the same when its two digests were taken.
+    /// Flushes both replicas, and finds the blocks in which they differ. Writes may continue if each goes to
+    /// both replicas: every byte is then either written to both, or was the same when its two digests were
+    /// taken.
     pub async fn differences(&mut self, other: &mut Self) -> io::Result<Blocks> {
         self.differing(other, Kind::Flush, 0, 0).await?;
         let (size, mut blocks) = (self.size.max(other.size), Blocks::default());

@@ -34,7 +34,7 @@ async fn read_reply(from: &mut (impl AsyncRead + Unpin)) -> io::Result<OptionRep
     Ok(OptionReply { kind, data })
 }
 
-/// What both sides say first.
+/// Performs the initial handshake.
 async fn greet(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
     if stream.read_u64().await? != SERVER_MAGIC || stream.read_u64().await? != OPTION_MAGIC {
         return Err(invalid("the other side does not speak NBD"));
@@ -43,14 +43,14 @@ async fn greet(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result
     stream.write_u32(flags.into()).await
 }
 
-/// Starts a handshake and ends it gracefully: the server's event loop runs.
+/// Starts a handshake and ends it gracefully, which shows that the server's event loop is running.
 pub async fn probe(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
     greet(stream).await?;
     write_option(stream, option::ABORT, &[]).await?;
     read_reply(stream).await.map(drop)
 }
 
-/// Chooses an export. It has so many bytes.
+/// Selects an export, and returns its size in bytes.
 pub async fn open(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str) -> io::Result<u64> {
     greet(stream).await?;
     go(stream, export).await
@@ -58,7 +58,7 @@ pub async fn open(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &s
 
 /// Chooses an export after the greeting, or another one after a refusal.
 pub async fn go(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str) -> io::Result<u64> {
-    // The name behind its length, and no wishes for information.
+    // Send the length-prefixed name, and no information requests.
     let length = u32::try_from(export.len()).map_err(io::Error::other)?.to_be_bytes();
     write_option(stream, option::GO, &[&length[..], export.as_bytes(), &[0, 0]].concat()).await?;
     let mut size = None;
@@ -78,7 +78,7 @@ pub async fn go(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str
     }
 }
 
-/// The same with structured replies: what reads as zeros is told, and not sent.
+/// Opens an export with structured replies, in which zero ranges are described and not sent.
 pub async fn open_structured(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     export: &str,
@@ -89,7 +89,7 @@ pub async fn open_structured(
     go(stream, export).await
 }
 
-/// The same with structured replies and a context that tells about blocks; gives the context's number, too.
+/// Opens an export with structured replies and a block status context, and also returns the context's number.
 pub async fn open_with_context(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     export: &str,

@@ -9,17 +9,17 @@ use super::{
     server::{EXPORT_FLAGS, describe, reply},
 };
 
-/// Has flags, is read-only, and can flush.
+/// Export flags: has flags, is read-only, and can flush.
 const READ_ONLY_FLAGS: u16 = 0b111;
 
-/// What block status reports.
+/// The metadata context that block status reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Context {
     /// Holes and zeros.
     Allocation,
     /// Whether a block is the replica's or its image's.
     Depth,
-    /// What a conversion has to copy again.
+    /// The blocks that a conversion has to copy again.
     Changes,
 }
 
@@ -42,11 +42,11 @@ pub struct Offer<T> {
 pub struct Session<T> {
     pub offer: Offer<T>,
     pub is_structured: bool,
-    /// Only the first one that the client names is granted. Its id is 0.
+    /// Only the first context that the client names is granted. Its id is 0.
     pub context: Option<Context>,
 }
 
-/// Takes a string with its length off the front.
+/// Splits off a length-prefixed string.
 fn string<'a>(data: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, rest) = data.split_first_chunk()?;
     let (string, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
@@ -60,7 +60,7 @@ fn first_context(mut data: &[u8]) -> Option<(Context, &[u8])> {
     std::iter::from_fn(|| string(&mut data)).find_map(|name| Some((Context::named(name)?, name)))
 }
 
-/// Lets a client choose an export. None: it went away.
+/// Lets a client choose an export. Returns `None` if it disconnected.
 pub async fn negotiate<T>(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     find: impl Fn(&str) -> Option<Offer<T>>,

@@ -14,7 +14,7 @@ pub const DATA: u16 = 1;
 pub const HOLE: u16 = 2;
 pub const BLOCK_STATUS: u16 = 5;
 pub const IS_ERROR: u16 = 1 << 15;
-/// Asked for at once; a copy answers with a part of it when it has much to tell.
+/// Size of one query. A replica answers for only part of it if it has much to report.
 const ASKED_BYTES: u64 = 1 << 30;
 const CHUNK_BYTES_MAX: u32 = 16 << 20;
 /// The flag of `base:allocation` for an extent that reads as zeros.
@@ -24,11 +24,11 @@ const MISMATCH: &str = "a block does not match its checksum";
 /// Which blocks of a replica are listed.
 #[derive(Debug, Clone, Copy)]
 pub enum Selection<'a> {
-    /// Those that it has itself, rather than from its base image. Trimmed blocks are among them.
+    /// Blocks that the replica has itself, rather than from its base image. Trimmed blocks are among them.
     Own,
-    /// Those that may contain anything but zeros.
+    /// Blocks that may contain anything but zeros.
     Data,
-    /// Those in the dirty bitmap that this context names.
+    /// Blocks in the dirty bitmap that this context names.
     Changed(&'a str),
 }
 
@@ -43,7 +43,7 @@ impl<'a> Selection<'a> {
 
     const fn includes(self, status: u32) -> bool {
         match self {
-            // The depth below the top layer: 1 is the top, 0 nowhere.
+            // The status is the layer depth: 1 is the top layer, and 0 means unallocated.
             Self::Own => status == 1,
             Self::Changed(_) => status & 1 == 1,
             Self::Data => status & IS_ZERO == 0,
@@ -114,12 +114,12 @@ pub async fn blocks(
             return Err(invalid("the copy tells nothing of its blocks"));
         }
     }
-    // Politely: the copy would note an error otherwise.
+    // Disconnect gracefully, or the replica would log an error.
     ask(stream, Request { kind: Kind::Disconnect, handle: 0, from: 0, bytes: 0 }).await?;
     Ok(blocks)
 }
 
-/// Bytes of an export that was opened with structured replies.
+/// Reads from an export that was opened with structured replies.
 pub async fn read(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     from: u64,
@@ -169,7 +169,7 @@ impl Assembly {
     }
 
     pub(super) fn finish(self) -> io::Result<Bytes> {
-        // A snapshot without room for what it saves breaks off.
+        // The reply is incomplete if a snapshot has run out of space for its saved blocks.
         let is_complete = self.received == self.bytes.len();
         if is_complete { Ok(self.bytes.into()) } else { Err(invalid("the copy sends too little")) }
     }

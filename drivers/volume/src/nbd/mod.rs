@@ -13,7 +13,7 @@ use std::{io, ops::Range};
 use scp_store::BLOCK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The largest request: QEMU makes none that is larger.
+/// Maximum request size. QEMU sends none that is larger.
 pub const REQUEST_BYTES_MAX: u32 = 32 << 20;
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const REPLY_MAGIC: u32 = 0x6744_6698;
@@ -23,7 +23,7 @@ const REPLY_BYTES: usize = 16;
 const SERVER_MAGIC: u64 = 0x4e42_444d_4147_4943;
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
 const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
-/// Fixed newstyle, and no zeros behind the export's size.
+/// Handshake flags: fixed newstyle, and no zero padding after the export's size.
 const HANDSHAKE_FLAGS: u16 = 0b11;
 const OPTION_BYTES_MAX: u32 = 4 << 10;
 
@@ -53,8 +53,8 @@ pub enum Kind {
     Trim = 4,
     Zero = 6,
     BlockStatus = 7,
-    /// This and the following are the platform's own. The reply has `bytes` bytes, as numbers of 64 bits. For this one they are
-    /// the digests of the regions from number `from` on.
+    /// Requests the digests of the regions from number `from` on. This and the following kinds are the
+    /// platform's own. Their reply has `bytes` bytes, as 64-bit numbers.
     RegionDigests = 0x5301,
     /// The digests of the 64 KiB blocks of region `from`.
     BlockDigests = 0x5302,
@@ -62,7 +62,7 @@ pub enum Kind {
     Damage = 0x5303,
     /// The checksum that the block at `from` should have.
     Checksum = 0x5304,
-    /// The request has such a checksum, and the reply has no data: see [`scp_store::Store::expect`].
+    /// Sends the checksum that a block should have. The reply has no data. See [`scp_store::Store::expect`].
     Expect = 0x5305,
     /// The offsets of the regions from `from` on that have unverified blocks, padded with `u64::MAX`.
     UnverifiedRegions = 0x5306,
@@ -78,7 +78,7 @@ pub enum Kind {
     SegmentDigests = 0x530b,
     /// The digests of a durable snapshot's chunks, from number `from` on: see [`scp_store::Store::chunk_digests`].
     SnapshotChunks = 0x530c,
-    /// The same for the present contents of the snapshot's replica.
+    /// Requests the chunk digests of the current contents of the snapshot's replica.
     PresentChunks = 0x530d,
     /// The free space on the disk of a durable snapshot's replica.
     FreeBytes = 0x530e,
@@ -98,7 +98,7 @@ impl Kind {
         (self == Self::Read).then_some(range).into_iter().chain(edges.map(|edge| edge - 1..edge))
     }
 
-    /// Whether it only describes a replica. That can take long, and fencing need not wait for it.
+    /// Whether the request only describes a replica. That can take long, and fencing need not wait for it.
     pub fn is_query(self) -> bool {
         matches!(
             self,
@@ -115,7 +115,8 @@ impl Kind {
     }
 }
 
-/// Lets a large request pass a unix socket with one wake-up of its reader. The kernel may grant less.
+/// Enlarges a Unix socket's buffer, so that a large request passes with one wake-up of its reader. The kernel
+/// may grant less.
 pub fn enlarge_buffer(socket: &tokio::net::UnixStream) {
     let _ = rustix::net::sockopt::set_socket_send_buffer_size_force(socket, 1 << 20);
 }
@@ -130,7 +131,7 @@ pub struct Request {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reply {
-    /// Of `errno.h`; 0: none.
+    /// A code of `errno.h`; 0 for success.
     pub error: u32,
     pub handle: u64,
 }

@@ -20,7 +20,7 @@ use super::{
     map::{Assembly, chunk},
 };
 
-/// The time for one request in flight. It covers the repair of a block, and a head's wait for a lost replica.
+/// Timeout of one request in flight. It covers the repair of a block, and a head's wait for a lost replica.
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 
 struct Call {
@@ -35,7 +35,7 @@ struct Sent {
     reply: oneshot::Sender<Bytes>,
 }
 
-/// Dropping it closes the connection. An idle connection has no time limit.
+/// A pipelined NBD connection, which is closed when this is dropped. An idle connection has no time limit.
 pub struct Pipeline {
     calls: mpsc::Sender<Call>,
     slots: Semaphore,
@@ -44,7 +44,7 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// `stream` has finished its handshake. Reads need structured replies.
+    /// Starts the pipeline on a `stream` that has finished its handshake. Reads need structured replies.
     pub fn start(stream: impl Stream + 'static, in_flight_max: usize) -> Self {
         let ((calls, queue), failure) = (mpsc::channel(in_flight_max), Arc::new(OnceLock::new()));
         let task = tokio::spawn(run(stream, queue, failure.clone())).abort_handle();

@@ -9,15 +9,15 @@ use super::{
     invalid, option,
 };
 
-/// Has flags; can flush, trim and write zeros.
+/// Export flags: has flags; can flush, trim and write zeros.
 pub(super) const EXPORT_FLAGS: u16 = 1 | 1 << 2 | 1 << 5 | 1 << 6;
 const INFO_EXPORT: u16 = 0;
 const INFO_BLOCK_SIZE: u16 = 3;
-/// As disks of servers have them.
+/// The sector size of server disks.
 const SECTOR_BYTES: u32 = 512;
 const PAGE_BYTES: u32 = 4096;
 
-/// Lets a client choose the one export that there is. False: it went away.
+/// Lets a client choose the only export. Returns false if it disconnected.
 pub async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     export: &str,
@@ -69,7 +69,7 @@ pub async fn greet(
     }
 }
 
-/// The whole answer to the option `GO` or `INFO`.
+/// Sends the complete reply to the option `GO` or `INFO`.
 pub(super) async fn describe(
     stream: &mut (impl AsyncWrite + Unpin),
     asked: u32,

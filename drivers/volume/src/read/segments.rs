@@ -4,7 +4,7 @@ use scp_model::{Digest, ResourceId};
 use scp_store::{REGION_BYTES, REGION_SEGMENTS};
 use sha2::{Digest as _, Sha256};
 
-/// 4 MiB. The last segment of a volume may be shorter.
+/// Size of a segment: 4 MiB. The last segment of a volume may be shorter.
 pub const SEGMENT_BYTES: u64 = REGION_BYTES / REGION_SEGMENTS as u64;
 
 /// What determines a volume's contents besides the checksums in its replicas.
@@ -44,7 +44,7 @@ pub struct Segment {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SegmentMap {
     pub size_bytes: u64,
-    /// In ascending order, without empty regions.
+    /// Regions in ascending order, without empty ones.
     pub regions: Vec<Region>,
 }
 
@@ -52,7 +52,7 @@ pub struct SegmentMap {
 pub struct Region {
     pub index: u64,
     pub digest: u64,
-    /// 0: a hole.
+    /// One value per segment; 0 marks a hole.
     pub segments: [u64; REGION_SEGMENTS],
 }
 

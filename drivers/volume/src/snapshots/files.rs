@@ -22,7 +22,7 @@ pub(crate) fn path(place: &Path, number: u64) -> PathBuf {
     place.join(format!("{PREFIX}{number:016x}.raw"))
 }
 
-/// Removes the files that have another number. No process may have the replica open.
+/// Removes the snapshot files other than `number`. No process may have the replica open.
 pub(crate) fn remove_except(place: &Path, number: u64) -> io::Result<()> {
     for entry in found(fs::read_dir(place))?.into_iter().flatten() {
         let entry = entry?;
@@ -33,7 +33,8 @@ pub(crate) fn remove_except(place: &Path, number: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// It blocks only other threads: a disk that hangs must not stop a head.
+/// The directory of a replica's snapshot files. Its calls run on other threads, so that a hung disk does not
+/// stop a head.
 pub(crate) struct Directory {
     pub(crate) place: PathBuf,
     pub(crate) engine: Engine,
@@ -72,13 +73,13 @@ impl SnapshotDirectory for Directory {
         if let Some(failure) = failure {
             tracing::warn!(%failure, "the replica has discarded its snapshots");
         }
-        // What fails here is removed when the replica's next process starts.
+        // If this fails, the file is removed when the replica's next process starts.
         let removed = spawn_blocking(move || {
             let _ = fs::File::options().write(true).truncate(true).open(&path);
             let _ = fs::remove_file(&path);
         });
         Box::pin(async move {
-            // Writes wait for this, which is only useful if they may need the space.
+            // Wait for the removal only if writes may need the space, because they are blocked meanwhile.
             if is_urgent {
                 let _ = removed.await;
             }

@@ -24,14 +24,15 @@ pub type Peer = (NodeId, IpAddr);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotTag {
     pub id: u128,
-    /// A list of wanted snapshots from before this index does not remove the snapshot.
+    /// The snapshot's index. A list of wanted snapshots that is older than this index does not remove the
+    /// snapshot.
     pub index: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedSnapshot {
     pub id: u128,
-    /// Where a replica that lacks the snapshot receives it from.
+    /// The peers from which a replica that lacks the snapshot can receive it.
     pub sources: Vec<Peer>,
 }
 
@@ -40,7 +41,7 @@ pub struct HeldSnapshot {
     pub id: u128,
     pub state: SnapshotState,
     pub size_bytes: u64,
-    /// Its share of the space that the replica's snapshots take.
+    /// This snapshot's share of the space that the replica's snapshots use.
     pub saved_bytes: u64,
 }
 
@@ -56,7 +57,7 @@ pub enum SnapshotState {
 pub struct Revert {
     pub volume: ResourceId,
     pub id: u128,
-    /// It is on this node, and has no guest.
+    /// The head's epoch. The head is on this node, and has no guest.
     pub head: Epoch,
     /// A revision of the volume at which `from` is current.
     pub revision: u64,
@@ -67,11 +68,12 @@ pub struct Revert {
 #[derive(Debug, Clone, Copy)]
 pub struct Destination {
     pub volume: ResourceId,
-    /// It is on this node, and has no guest.
+    /// The head's epoch. The head is on this node, and has no guest.
     pub head: Epoch,
-    /// It holds only zeros, and what earlier attempts have written of the same source.
+    /// Whether the destination holds only zeros, apart from what earlier attempts wrote from the same source.
     pub is_blank: bool,
-    /// A source with more data fails with [`io::ErrorKind::StorageFull`] before the first write.
+    /// The available space. A source with more data fails with [`io::ErrorKind::StorageFull`] before the
+    /// first write.
     pub free_bytes: u64,
 }
 

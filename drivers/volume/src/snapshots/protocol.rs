@@ -22,7 +22,7 @@ use crate::{
 
 /// The name of a snapshot's export, before its id.
 pub(crate) const EXPORT: &str = "snapshot/";
-/// An answer has at most one error message.
+/// Maximum size of a response, which has at most one error message.
 const ANSWER_BYTES_MAX: u64 = 1024;
 
 pub(crate) enum Call {
@@ -49,7 +49,7 @@ impl Call {
         };
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
-        // Unbuffered: NBD may follow.
+        // Read unbuffered, because NBD data may follow.
         let (mut reader, mut line) =
             (BufReader::with_capacity(1, stream.take(ANSWER_BYTES_MAX)), String::new());
         patience::timeout(REPLY_TIMEOUT, reader.read_line(&mut line)).await??;
@@ -61,7 +61,7 @@ impl Call {
         }
     }
 
-    /// The gateway's side.
+    /// Serves the gateway's side of the call.
     pub(crate) async fn serve(self, paths: &Paths, mut stream: impl Stream) -> io::Result<()> {
         let result = match self {
             Self::Take(volume, tag) => take(paths, volume, tag).await.map(|()| None),

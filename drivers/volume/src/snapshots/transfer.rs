@@ -15,11 +15,11 @@ use crate::{
     read::{Segment, SegmentMap},
 };
 
-/// One request describes 64 MiB.
+/// Number of chunks whose digests one request fetches, which covers 64 MiB.
 const BATCH_CHUNKS: u64 = NUMBERS_MAX as u64;
-/// Bounds the memory of a transfer to 4 MiB.
+/// Maximum number of chunks transferred together, which bounds a transfer's memory to 4 MiB.
 const RUN_CHUNKS_MAX: u64 = 64;
-/// A head may first have to wait for a lost replica.
+/// Timeout for a head to become ready. It may first have to wait for a lost replica.
 const HEAD_READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Consecutive chunks that differ.
@@ -29,7 +29,8 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// `size_bytes` is the destination's size. Chunks beyond the snapshot's end are zeros.
+    /// Reads the run from the source. `size_bytes` is the destination's size. Chunks beyond the snapshot's
+    /// end are zeros.
     async fn read(&self, source: &FrozenVolume, size_bytes: u64) -> io::Result<Bytes> {
         let offset = self.chunks.start * CHUNK_BYTES;
         let length = (self.chunks.end * CHUNK_BYTES).min(size_bytes) - offset;
@@ -101,11 +102,12 @@ async fn open_for(
     Ok(writer)
 }
 
-/// The digests of two volumes are not comparable, so all data is written.
+/// Writes a snapshot to another volume. The digests of two volumes are not comparable, so all data is
+/// written.
 pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &FrozenVolume) -> io::Result<()> {
     let mut writer = open_for(paths, to.volume, to.head, source.size_bytes()).await?;
     let segments: Vec<Segment> = source.segments(&SegmentMap::default()).await?.iter().collect();
-    // Segments overestimate scattered data.
+    // Measure the actual data before failing, because whole segments overestimate scattered data.
     if segments.iter().map(|it| it.length).sum::<u64>() > to.free_bytes {
         ensure_fits(data_bytes(source, &segments).await?, to.free_bytes)?;
     }
@@ -192,7 +194,7 @@ pub(crate) async fn revert(
     ensure_current(paths, revert).await.map(|()| written)
 }
 
-/// The source's digests describe the volume only while the source is in sync.
+/// Fails unless the source is in sync, because only then do its digests describe the volume.
 async fn ensure_current(paths: &Paths, revert: Revert) -> io::Result<()> {
     let (head, node) = (orders::ask(&paths.head_socket(revert.volume)).await?, revert.from.0);
     let is_lost = head.sync.lost.contains(&node) || head.sync.refused.contains(&node);
@@ -202,7 +204,8 @@ async fn ensure_current(paths: &Paths, revert: Revert) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Interrupted, "the volume's replicas changed during the revert"))
 }
 
-/// A replica without space would discard the snapshot in the middle of the revert. A chunk may need space in both of its files.
+/// Checks the free space, because a replica without any would discard the snapshot in the middle of the
+/// revert. A chunk may need space in both of its files.
 async fn ensure_space(source: &FrozenVolume, runs: &[Run]) -> io::Result<()> {
     let free = source.digests(Kind::FreeBytes, 0, 1).await?[0];
     let needed: u64 = runs.iter().map(|run| 2 * (run.chunks.end - run.chunks.start) * CHUNK_BYTES).sum();

@@ -17,7 +17,8 @@ use crate::{
     sealed::{self, Found},
 };
 
-/// A rebuilt header is so far ahead of its stamp: further than the scrubs of decades have advanced the lost one.
+/// How far a rebuilt header's generation is ahead of its stamp. Decades of scrubs could not have advanced the
+/// lost header that far.
 const GENERATION_LEAD: u64 = 1 << 28;
 
 /// Makes the next check read the small files in a replica's directory from the disk.
@@ -28,7 +29,8 @@ pub(crate) fn drop_cached(dir: &Path) {
 }
 
 impl ReplicaFiles {
-    /// A running daemon vouches for its mark. Otherwise the replica gets the required mark, and yields to any intact replica.
+    /// Rebuilds a damaged stamp. A running daemon vouches for its mark. Otherwise the replica gets the
+    /// required mark, and yields to any intact replica.
     pub(crate) fn repair_stamp(&self, required: Option<Mark>) -> io::Result<()> {
         let (path, disk) = (self.stamp_path(), file_in(&self.dir));
         if !matches!(find_stamp(&path)?, Found::Damaged)
@@ -44,7 +46,7 @@ impl ReplicaFiles {
         let mark =
             opened.map_or(required.unwrap_or_default().max(Mark::UNMARKED), |opened| opened.proof.mark);
         tracing::warn!(path = %path.display(), "a replica's stamp is damaged, and is rebuilt");
-        // A new file, because a write to a part of an unreadable block fails.
+        // Write a new file, because overwriting part of an unreadable block fails.
         let doubtful = Stamp { is_doubtful: true, ..Stamp::of(&disk, mark)? };
         scp_host::file::replace(&path, &doubtful.encode()?)?;
         if is_vouched_for { super::write_stamp(&path, &disk, mark) } else { Ok(()) }
@@ -61,7 +63,8 @@ impl ReplicaFiles {
         }
     }
 
-    /// If the image matches its digest, it is the recorded length that is wrong.
+    /// Repairs the image's recorded length if the image matches its digest, in which case the record must be
+    /// wrong.
     pub(crate) fn repair_base_length(&self, order: &EnsureReplica) -> io::Result<()> {
         if !self.has_intact_base()? && native::flatten::verify_image(&self.dir, order).is_ok() {
             self.record_base()?;
@@ -73,7 +76,7 @@ impl ReplicaFiles {
         native::header_of(&self.dir.join(FILE)).is_err_and(|error| is_damage(&error) || is_unreadable(&error))
     }
 
-    /// For a file that no daemon has open. What cannot be repaired is left to [`Self::check`].
+    /// Repairs a file that no daemon has open. What cannot be repaired is left to [`Self::check`].
     pub(crate) fn repair_file(&self, cipher: impl FnOnce() -> io::Result<Option<Cipher>>) -> io::Result<()> {
         let path = self.dir.join(FILE);
         let Some(file) = found(fs::File::options().read(true).write(true).open(&path))? else {

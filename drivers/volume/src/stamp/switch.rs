@@ -20,13 +20,14 @@ use crate::{
 const NEXT: &str = "stamp.next";
 
 impl ReplicaFiles {
-    /// The converted file is durable and has all writes of the old one, whose process still runs.
+    /// Prepares the switch, once the converted file is durable and has all writes of the old one, whose
+    /// process still runs.
     pub(crate) fn prepare_switch(&self) -> io::Result<()> {
         let place = place::dir_of_file(&self.dir);
         write_stamp(&place.join(NEXT), &place.join(UNFINISHED), self.proof()?.mark)
     }
 
-    /// The old file's process has ended.
+    /// Switches to the converted file, after the old file's process has exited.
     pub(crate) fn switch(&self) -> io::Result<()> {
         let place = place::dir_of_file(&self.dir);
         fs::rename(place.join(UNFINISHED), place.join(FILE))?;
@@ -47,7 +48,7 @@ impl ReplicaFiles {
                 ignore_missing(fs::remove_file(old))?;
             }
         }
-        // Durably: it would set the mark back, or fit a later file with the same inode.
+        // Remove it durably, because it would set the mark back, or match a later file with the same inode.
         if found(fs::remove_file(place.join(NEXT)))?.is_some() {
             sync_dir(&place)?;
         }

@@ -1,11 +1,11 @@
 //! What the runtimes have, and the native software that is recognised by name.
 
-/// Of Debian's packages that the runtime `php` consists of.
+/// The extensions in the Debian packages that make up the runtime `php`.
 pub(crate) const PHP_EXTENSIONS: &str = "apcu bcmath calendar core ctype curl date dom exif ffi fileinfo filter ftp gd gettext hash iconv \
     intl json ldap libxml mbstring mysqli mysqlnd opcache openssl pcntl pcre pdo pdo_mysql pdo_pgsql pdo_sqlite pgsql phar posix \
     random readline reflection session shmop simplexml sockets sodium spl sqlite3 standard sysvmsg sysvsem sysvshm \
     tokenizer xml xmlreader xmlwriter xsl zend-opcache zip zlib";
-/// Extensions that the runtimes lack, and what shows their use.
+/// PHP extensions that the runtimes lack, each with a pattern that detects its use.
 pub(super) const PHP_USES: [(&str, &str); 13] = [
     ("ldap", r"ldap_(?:connect|search|read|get_entries|modify)"),
     ("imap", r"imap_open"),
@@ -21,7 +21,8 @@ pub(super) const PHP_USES: [(&str, &str); 13] = [
     ("odbc", r"odbc_connect"),
     ("mapscript", r"ms_newMapObj|new\s+mapObj"),
 ];
-/// Programs of every server, and those for diagnosis, development or Windows.
+/// Programs that need no finding: those that every server has, and those for diagnosis, development or
+/// Windows.
 pub(super) const HARMLESS_PROGRAMS: &str = "awk basename bash cat cd chmod chown cmd command composer cp cut date df diff dir dirname \
     du echo exit export file find free getconf git grep gunzip gzip head hg hostname id ifconfig ip ipconfig kill ldd ln locale \
     ls md5sum mkdir mv netstat net node nproc npm npx open openssl perl pgrep php pip powershell printf ps pwd python \
@@ -76,6 +77,6 @@ pub(super) const WRAPPERS: [(&str, &str); 19] = [
     ("jodconverter-local", "libreoffice"),
     ("tess4j", "tesseract-ocr"),
 ];
-/// Python's drivers that need a compiler, and those that do not.
+/// Python database drivers that need a compiler, each with an alternative that does not.
 pub(super) const COMPILED_DRIVERS: [(&str, &str); 2] =
     [("psycopg2", "psycopg2-binary"), ("mysqlclient", "PyMySQL")];

@@ -65,7 +65,8 @@ fn packages(analysis: &Analysis) -> Vec<&str> {
     own.chain(analysis.packages.iter().map(String::as_str)).collect()
 }
 
-/// cloud-init tries only once, and the VM boots even if that fails.
+/// Returns commands that install missing packages. cloud-init tries only once, and the VM boots even if that
+/// fails.
 fn missing_packages(analysis: &Analysis) -> String {
     let names: Vec<String> = packages(analysis).into_iter().map(quoted).collect();
     format!(
@@ -80,19 +81,19 @@ fi
     )
 }
 
-/// An image that already has the packages may have their services disabled.
+/// Returns commands that start the services, which an image that already has the packages may have disabled.
 fn start_services(analysis: &Analysis) -> String {
     let service = |package: &str| match package {
         "mariadb-server" => Some("systemctl enable --now mariadb\n".to_owned()),
         "postgresql" | "cron" => Some(format!("systemctl enable --now {package}\n")),
-        // These are started when the application is in place.
+        // Only enable these. They are started once the application is installed.
         "apache2" | "tomcat10" => Some(format!("systemctl enable {package}\n")),
         _ => None,
     };
     packages(analysis).into_iter().filter_map(service).collect()
 }
 
-/// As the user of the web server, with the application's variables.
+/// Wraps a command to run as the web server's user, with the application's variables.
 fn as_application(command: &str) -> String {
     format!("run-application {}\n", quoted(command))
 }
@@ -225,7 +226,7 @@ fn cloud_config(analysis: &Analysis, files: Vec<(&str, String)>) -> String {
                 .chain(['\n']),
         );
     }
-    // JSON is YAML, and its strings need no thought about quoting.
+    // Write the values as JSON, which is valid YAML and takes care of quoting.
     yaml += &format!(
         "package_update: true\npackages: {}\nwrite_files:\n",
         serde_json::Value::from(packages(analysis))

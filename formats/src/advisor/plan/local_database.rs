@@ -2,10 +2,10 @@
 
 use scp_model::database::Engine;
 
-/// Holds the login. It is written last, so it also marks the database as complete.
+/// File that holds the login. It is written last, so it also marks the database as complete.
 pub(super) const LOGIN_FILE: &str = "/etc/app-database.env";
 
-/// `zstd` also reads gzip and xz, and passes plain text through.
+/// Shell function that unpacks a dump. `zstd` also reads gzip and xz, and passes plain text through.
 const UNPACK: &str = r#"unpack() {
     case $(head -c 5 "$dump" | tr -d '\0') in
     PGDMP) pg_restore --no-owner --no-acl --file - "$dump" ;;
@@ -15,7 +15,8 @@ const UNPACK: &str = r#"unpack() {
 }
 "#;
 
-/// A dump can name its own database, so the login gets the one that has tables.
+/// Script that loads a MySQL dump. A dump can name its own database, so the login is given whichever database
+/// has tables afterwards.
 const MYSQL: &str = r#"sql() { mariadb --default-character-set=utf8mb4 --max-allowed-packet=1G --batch --skip-column-names "$@"; }
 discard() { sql -e "DROP DATABASE $name"; }
 if [ -z "$(sql -e "SELECT 1 FROM information_schema.schemata WHERE schema_name = '$name'")" ]; then
@@ -27,7 +28,7 @@ database=$(sql -e "SELECT table_schema FROM information_schema.tables
     WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') ORDER BY table_schema <> '$name' LIMIT 1")
 "#;
 
-/// A plain dump names the roles of its old server, which have to exist.
+/// Script that loads a PostgreSQL dump. A plain dump names the roles of its old server, which have to exist.
 const POSTGRES: &str = r#"sql() { runuser -u postgres -- psql --no-psqlrc --quiet --no-align --tuples-only --set ON_ERROR_STOP=1 "$@"; }
 discard() { sql -c "DROP DATABASE $name"; }
 add_role() { sql -c "CREATE ROLE $1" </dev/null &>/dev/null || true; }
@@ -43,9 +44,10 @@ if [ -z "$(sql -c "SELECT 1 FROM pg_database WHERE datname = '$name'")" ]; then
 fi
 "#;
 
-/// `load-database [DUMP]`. The user has all rights, because the server is the application's own.
+/// Returns the script `load-database [DUMP]`. The database user gets all rights, because no other application
+/// uses the server.
 pub(super) fn program(application: &str, engine: Engine) -> String {
-    // The prefix keeps it from being a keyword, or starting with a digit.
+    // The prefix keeps the name from being an SQL keyword, or starting with a digit.
     let name = format!("app_{}", application.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
     let (load, scheme) = if engine == Engine::Mysql { (MYSQL, "mysql") } else { (POSTGRES, "postgresql") };
     let port = engine.port();

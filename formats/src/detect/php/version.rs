@@ -19,9 +19,10 @@ const REMOVED_IN_7: &str = "mysql_p?connect|mssql_p?connect|eregi?|eregi?_replac
     session_(?:un|is_)?register(?:ed)?|call_user_method(?:_array)?|mcrypt_(?:encrypt|decrypt|module_open)";
 const REMOVED_IN_8: &str = "each|create_function|get_magic_quotes_(?:gpc|runtime)|money_format|fgetss|\
     restore_include_path|convert_cyr_string|hebrevc";
-/// A test of the version within this distance before a construct is taken to guard it.
+/// A version test within this many bytes before a construct is assumed to guard it.
 const GUARD_BYTES: usize = 400;
-/// In a larger package, a few old calls are more likely unused than fatal.
+/// A package needs PHP 5 if more than one in this many files uses removed constructs. Fewer are more likely
+/// dead code than fatal.
 const FILES_FOR_EACH_LEFTOVER: usize = 20;
 
 static CLASS: LazyLock<Regex> = LazyLock::new(|| pattern(r"(?i-u)\b(?:class|trait)\s+(\w+)[\w\s\\,]*\{"));
@@ -46,10 +47,10 @@ static NEWER_DRIVER: LazyLock<Regex> =
 pub(crate) struct Construct {
     pub file: String,
     pub line: Option<usize>,
-    /// 7 or 8.
+    /// The major version that removed the construct: 7 or 8.
     pub removed_in: u8,
     pub description: String,
-    /// Empty unless it is a call.
+    /// The called function, or empty if the construct is not a call.
     function: String,
 }
 
@@ -66,7 +67,7 @@ pub(crate) enum Need {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Versions {
     pub need: Need,
-    /// In `composer.json`.
+    /// The version constraint in `composer.json`.
     pub constraint: Option<String>,
     pub constructs: Vec<Construct>,
 }
@@ -87,7 +88,7 @@ impl Evidence {
         self.files += 1;
         self.files_for_8 += usize::from(KNOWS_8.is_match(text));
         self.has_newer_driver |= NEWER_DRIVER.is_match(text);
-        // Separating code from comments costs more than looking for a suspect first.
+        // Look for a suspect pattern first, because separating code from comments is more expensive.
         let repeats_name = || {
             let classes: Vec<String> =
                 CLASS.captures_iter(text).map(|it| it[1].to_ascii_lowercase()).collect();
@@ -170,7 +171,8 @@ impl Evidence {
         if self.constructs.iter().any(|construct| !construct.function.is_empty()) {
             self.add_polyfills(index);
         }
-        // Code with several drivers uses the one that exists.
+        // Ignore calls to an old database driver if the code also supports a newer one: it uses whichever
+        // exists.
         let is_old_driver =
             |it: &Construct| it.function.starts_with("mysql_") || it.function.starts_with("mssql_");
         self.constructs.retain(|it| {
@@ -195,7 +197,7 @@ impl Evidence {
         Versions { need, constraint: constraint.map(str::to_owned), constructs: self.constructs }
     }
 
-    /// Libraries that bring removed functions back.
+    /// Records the removed functions that the package's polyfill libraries provide.
     fn add_polyfills(&mut self, index: &Index<'_>) {
         let is_polyfill = |file: &&str| {
             path::extension(file) == "php"

@@ -17,7 +17,7 @@ use crate::{
 };
 
 const MODULE_VARIABLE: &str = "DJANGO_SETTINGS_MODULE";
-/// Of `from .base import *`; it also ends cycles.
+/// Maximum depth of `from .base import *`. The limit also ends cycles.
 const IMPORT_DEPTH_MAX: usize = 3;
 const IMPORTS_MAX: usize = 4;
 
@@ -62,7 +62,7 @@ pub(super) fn inspect(
     let manage_command = |task: &str| format!("python {} {task} --noinput", quoted(manage));
     found.settings.release = Some(manage_command("migrate"));
     found.note(Topic::Release, manage, "each release runs `migrate` first");
-    // Without STATIC_ROOT, collectstatic fails.
+    // Run `collectstatic` only if `STATIC_ROOT` is set, because it fails otherwise.
     if let Some(root) = settings.get("STATIC_ROOT") {
         found.settings.build = Some(manage_command("collectstatic"));
         found.note_at(Topic::Build, &root.file, root.line, "the build runs `collectstatic`");
@@ -104,7 +104,8 @@ fn read(index: &Index<'_>, base: &str, file: &str, depth: usize, settings: &mut 
     }
 }
 
-/// Understands `__file__` and earlier names, `dirname`, `.parent`, and the strings that are joined to them.
+/// Evaluates a path expression. Understands `__file__` and earlier names, `dirname`, `.parent`, and the
+/// strings that are joined to them.
 fn evaluate(expression: &str, file: &str, settings: &Assignments) -> Option<String> {
     let is_complete = expression.matches('(').count() == expression.matches(')').count();
     if !is_complete || expression.contains(['{', '%']) {
@@ -154,7 +155,7 @@ fn command(index: &Index<'_>, base: &str, settings: &Assignments, found: &mut De
     }
 }
 
-/// Django itself serves neither static files nor media in production.
+/// Serves static files or media from a directory, because Django itself serves neither in production.
 fn serve(settings: &Assignments, family: &str, found: &mut Detection) {
     let Some(url) = settings.get(&format!("{family}_URL")) else { return };
     let root = settings.get(&format!("{family}_ROOT")).and_then(|root| root.path.as_deref());

@@ -34,11 +34,12 @@ use tokio::{
 use super::{Backups, about::SETTINGS, connect::Connection};
 use crate::jobs::JobSandboxes;
 
-/// Each has a restic, a sandbox and an overlay in memory.
+/// Maximum concurrent jobs that read files from backups. Each has a restic process, a sandbox and an overlay
+/// in memory.
 const JOBS_MAX: usize = 2;
 pub const BUFFER_BYTES: usize = 256 << 10;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// Longer than restic's limit, so that a hung target is reported as such.
+/// Maximum time without progress. It exceeds restic's limit, so that a hung target is reported as such.
 const STALL_MAX: Duration = Duration::from_secs(900);
 
 pub struct FileReader {
@@ -142,7 +143,7 @@ fn same_snapshot(one: &VolumeInBackup, other: &VolumeInBackup) -> bool {
 
 /// Uses the mounts that the application had at the time of the backup.
 fn shares_of_app(request: &FilesRequest, settings: &[u8]) -> Result<Shares> {
-    // The parser's error could quote a secret.
+    // Drop the parser's error, because it could quote a secret.
     let settings: SavedSettings =
         serde_json::from_slice(settings).map_err(|_| anyhow!("its settings are invalid"))?;
     match settings.objects.iter().find(|it| it.subject == request.object.subject).map(|it| &it.spec) {
@@ -159,7 +160,8 @@ fn failure(request: &FilesRequest, error: &anyhow::Error) -> FileRecord {
     FileRecord::Error { problem: Box::new(problem) }
 }
 
-/// Passes on all of the job's frames but the last, which it returns. No frame passes after a failed read of a disk.
+/// Forwards the job's frames, except the last, which is returned. Forwards nothing more once a disk read has
+/// failed.
 async fn run_job(
     mut job: UnixStream,
     order: &Order,
@@ -192,7 +194,7 @@ async fn relay(
     }
 }
 
-/// The heartbeats also detect a client that has gone.
+/// Writes the queued frames to the client, with heartbeats, which also detect a client that has disconnected.
 async fn write_frames(mut queued: mpsc::Receiver<Frame>, mut output: DuplexStream) -> io::Result<()> {
     loop {
         let next = timeout(HEARTBEAT_INTERVAL, queued.recv()).await;

@@ -20,14 +20,14 @@ use super::{
     runs::{Run, has_new_turn},
 };
 
-/// Each look scans all objects of the city.
+/// Poll interval. Each poll scans all objects of the city.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The servers probe a target within this time after a request.
+/// Time within which the servers probe a target after a request.
 const REACHED_WITHIN: Duration = Duration::from_secs(60);
 
 impl Run {
     pub(super) async fn back_up(&mut self, vault: &Vault) -> Result<(), VaultError> {
-        // Fails early without a treaty, a vault or an answer.
+        // List the vault first, to fail early if there is no treaty or vault, or the partner does not answer.
         self.link.list(Some(Timestamp(0))).await?;
         let (before, partner) = (self.state(), self.link.partner.clone());
         match before.target_in(&partner) {
@@ -49,7 +49,8 @@ impl Run {
         }
         let state = self.state();
         for lost in state.skipped_by_backups(&name, self.now()) {
-            // A generation has no images, so a city that was restored from one has lost them for good.
+            // Do not report lost images: a vault's generation has none, so a city restored from one can never
+            // get them back.
             if !matches!(lost, Subject::Image(_)) {
                 let why = format!(
                     "it is lost. Delete it, or restore it: scpctl backup vault restore {partner} --wait"
@@ -69,7 +70,8 @@ impl Run {
         Ok(())
     }
 
-    /// The vault's approval covers the target, which has its partner, classes and retention.
+    /// Changes the vault's backup target. No new approval is needed, because the target has the same partner,
+    /// data classes and retention as the vault.
     async fn change_target(&self, target: Name, change: TargetChange) -> Result<(), VaultError> {
         let command = Command::ChangeTarget(Box::new(ChangeTarget { target, change }));
         self.commit(Actor::Leader(self.proposer().me()), command).await
@@ -89,7 +91,7 @@ impl Run {
                 .map_err(failed)?,
             retention: vault.settings.applied_to(&TargetSettings::default()).retention,
         };
-        // The test has a time limit.
+        // This loop ends, because the test has a time limit.
         let found = loop {
             if let Some(outcome) = self.backups.test(&test).await {
                 break outcome.map_err(failed)?;
@@ -116,7 +118,8 @@ impl Run {
         self.change_target(name, TargetChange::Add(TargetSetup { access, settings, tested_by })).await
     }
 
-    /// Waits until every item has been attempted in the current turn. An attempt without progress ends by itself.
+    /// Waits until the current backup run has attempted every item. No timeout is needed, because an attempt
+    /// without progress ends by itself.
     async fn await_run(&self) -> Result<(Name, Vec<ItemStanding>), VaultError> {
         let (mut first_turn, mut reached_at) = (None, Instant::now());
         loop {

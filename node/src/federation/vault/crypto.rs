@@ -13,7 +13,7 @@ use crate::backup::BadBackup;
 
 const STATE_NAME: &str = "city in a vault";
 
-/// The unencrypted backup in what follows the file's first line.
+/// Decrypts a backup, given the bytes after the file's first line.
 pub fn open_state(bytes: &[u8], seed: &[u8; 32]) -> Result<Vec<u8>, BadBackup> {
     let cut = || BadBackup::Damaged("it has no contents".into());
     let (sealed_key, rest) = bytes.split_at_checked(SEALED_KEY_BYTES).ok_or_else(cut)?;

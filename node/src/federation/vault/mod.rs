@@ -52,18 +52,18 @@ use scp_model::{Kind, Name, ResourceId, ResourceKey};
 use crate::{cities::Cities, proposer::Proposer, services::Service, wire};
 
 const PATH: &str = "/vault";
-/// A piece, or the listing of 100,000 objects.
+/// Maximum message size: enough for a piece, or for the listing of 100,000 objects.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// For a whole request with its reply. The link has a shorter limit for the start of the reply.
+/// Timeout for an entire request with its reply. The link has a shorter limit for the start of the reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The expiry of backup targets examines every hidden file, so it runs less often.
+/// Interval of expiry in hosted backup targets. It is long, because expiry examines every hidden file.
 const TARGET_EXPIRY_INTERVAL_MS: u64 = 10 * 60 * 1000;
-/// The home city recognises these temporary failures by their text.
+/// Texts of temporary failures. The city that owns the vault recognises them by this exact wording.
 const NO_QUORUM: &str = "it has no quorum";
 const HOST_UNREACHABLE: &str = "the server with the vault does not answer";
 
-/// A node's part in all vaults.
+/// This node's role in all vaults.
 pub struct Vaults {
     proposer: Proposer,
     cities: Arc<Cities>,
@@ -159,7 +159,8 @@ impl Vaults {
     }
 }
 
-/// Removes the backups on this node whose retention has ended. It goes by the files, so it needs no treaty.
+/// Removes the backups on this node whose retention has ended. It uses only the files, so it works without a
+/// treaty.
 pub struct VaultExpiry(pub Arc<Vaults>);
 
 impl VaultExpiry {

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::backups::Backups;
 
-/// The first error of a download, which the reader of its bytes would only report as a broken stream.
+/// Holds a download's first error, which the stream's reader would only report as a broken stream.
 type Cause = Arc<OnceLock<VaultError>>;
 
 fn download(session: &Session, file: File, cause: &Cause) -> ByteStream {
@@ -52,11 +52,11 @@ fn explained(cause: &Cause, error: impl ToString) -> VaultError {
     cause.get().cloned().unwrap_or_else(|| failed(error))
 }
 
-/// The clocks of two cities differ by less as a rule. If not, the administrator has to pass `--to`.
+/// Tolerated skew between the clocks of two cities. If it is larger, the administrator has to pass `--to`.
 const CLOCKS_MS: u64 = 60 * 1000;
 
-/// Refuses a backup that the lost city made after the state from which this one was restored. Whoever chose that state may have
-/// gone back to before an attack, and a restore cannot be repeated.
+/// Rejects a backup that is newer than the state from which this city was restored. That state may have been
+/// chosen to predate an attack, and a restore cannot be repeated.
 fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), VaultError> {
     let restored = state.events.iter().rev().find_map(|event| match event.kind {
         EventKind::CityBegunAgain { backup_of } => Some((backup_of, event.time)),
@@ -74,7 +74,7 @@ fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), Vault
     )))
 }
 
-/// The data of a volume in a generation, from `cursor` on.
+/// Streams a volume's data from a backup generation in the vault, starting at `cursor`.
 pub(crate) async fn read_volume(backups: &Backups, volume: &VaultVolume, cursor: u64) -> io::Result<Extents> {
     let (run, record) = (Run::new(backups, &volume.partner), volume.record);
     let session = run
@@ -94,7 +94,7 @@ fn io_error(error: VaultError) -> io::Error {
     }
 }
 
-/// Also true for a volume that is being filled in place.
+/// Whether a resource's data is lost. Also true while a backup is being written into the volume.
 fn is_lost(state: &State, id: ResourceId) -> bool {
     state.storage.databases.get(&id).is_some_and(|it| it.is_lost())
         || state
@@ -126,7 +126,7 @@ impl Run {
                 if !is_lost(&self.state(), resource.id) {
                     return Ok(());
                 }
-                // A generation is older than any backup in the target.
+                // Do not fall back to the vault's generations, which are older than any backup in the target.
                 if is_in_target {
                     return Err(failed("the recovery has not restored it. See why: scpctl restore city"));
                 }
@@ -143,7 +143,7 @@ impl Run {
         recovered.unwrap_or(Ok(()))
     }
 
-    /// Runs the recovery. None: no target has a lost volume or database.
+    /// Runs the recovery. Returns `None` if no target has a lost volume or database.
     async fn recover(&self, choice: &RecoveryChoice) -> Option<Result<(), VaultError>> {
         let state = self.state();
         let has_backup = state
@@ -201,7 +201,8 @@ impl Run {
         self.await_operation(id).await
     }
 
-    /// An operation without progress ends by itself.
+    /// Waits for an operation to end. No timeout is needed, because an operation without progress ends by
+    /// itself.
     async fn await_operation(&self, id: OperationId) -> Result<(), VaultError> {
         loop {
             let phase = self.state().operations.get(id).map(|it| it.phase.clone());
@@ -233,7 +234,7 @@ impl Run {
         }
     }
 
-    /// No file: nothing was ever written to the volume.
+    /// Restores a volume. A missing file means that nothing was ever written to the volume.
     async fn restore_volume(
         &mut self,
         resource: &Resource,
@@ -243,7 +244,7 @@ impl Run {
         let size_bytes = disk.map_or(0, |it| it.bytes);
         let data_bytes = disk.map_or(0, |it| (it.chunks.iter().flatten().count() * CHUNK_BYTES) as u64);
         let (id, size_mib) = (resource.id, size_bytes.div_ceil(1 << 20));
-        // The volume has grown after the backup of the state.
+        // Grow the volume if it was enlarged after the city's state was backed up.
         if let Some(volume) = Volume::of(&resource.spec).filter(|it| it.size_mib < size_mib) {
             let change = ChangeResource {
                 id,
@@ -270,7 +271,8 @@ impl Run {
     ) -> Result<(), VaultError> {
         let missing = || failed("the server that runs the backups has no support for databases");
         let databases = self.backups.engines.databases.as_ref().ok_or_else(missing)?;
-        // The restored database would take those for its own history, and neither archive its log nor make a full backup.
+        // Refuse while local backups exist. The restored database would take them for its own history, and
+        // neither archive its log nor make a full backup.
         if databases.has_backup(resource.id, spec).await {
             return Err(failed(format!(
                 "this city still has its backups, which are at least as new. Restore those: scpctl db restore {} --as NAME --wait",
@@ -289,7 +291,7 @@ impl Run {
             }
         }
         if outcome.is_ok() {
-            // Without an answer the files stay: the database may have started from them.
+            // Without a response, keep the files: the database may have started from them.
             let report = VaultReport::DatabaseRestored { database: resource.id, secret: fetched.secret };
             outcome = self.propose(report).await?.map_err(failed);
         }

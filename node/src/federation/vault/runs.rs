@@ -28,13 +28,14 @@ use super::{VaultError, Vaults, failed};
 use crate::{backups::Backups, proposer::Proposer, services::Service};
 
 pub(super) const INTERVAL: Duration = Duration::from_millis(500);
-/// After a run whose result was not recorded, and between two questions about expired backups.
+/// Pause after a run whose result was not recorded, and between two queries about expired backups.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The service. A partner has one run at a time, and one question about its expired backups.
+/// The service that runs vault backups. Each partner has at most one run and one query for its expired
+/// backups at a time.
 pub struct VaultRuns {
     backups: Backups,
-    /// The vaults without a target for which this process has started a run.
+    /// The vaults that have no backup target yet, and for which this process has already started a run.
     tried: BTreeSet<Name>,
     runs: BTreeMap<Name, AbortOnDropHandle<()>>,
     checks: BTreeMap<Name, AbortOnDropHandle<()>>,
@@ -46,13 +47,14 @@ impl VaultRuns {
     }
 }
 
-/// A vault also records the runs that its target starts. A rebuilt city makes no backup before its recovery.
+/// Whether a backup to the vault is due. A vault also records the runs that its target starts. A rebuilt city
+/// makes no backup before its recovery.
 fn is_backup_due(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
     state.backups.lineage.recovery.is_none()
         && (vault.is_backup_due(now) || has_new_turn(state, partner, vault, now))
 }
 
-/// Whether the target has started a run since the vault's last one ended.
+/// Whether the vault's backup target has started a run since the vault's last run ended.
 pub(super) fn has_new_turn(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
     let both = state.target_in(partner).zip(vault.last_backup.as_ref());
     both.is_some_and(|((_, target), last)| target.turn(now) > last.ended_at)
@@ -105,7 +107,7 @@ impl Service for VaultRuns {
     }
 }
 
-/// One run's connection to a vault. It only reads.
+/// A read-only connection to a vault, for one backup or restore.
 #[derive(Clone)]
 pub(super) struct Link {
     vaults: Arc<Vaults>,
@@ -178,7 +180,7 @@ impl Run {
     }
 
     async fn execute_and_report(&mut self) -> Result<(), VaultError> {
-        // A node that has just started may still replay the log.
+        // Catch up first, because a node that has just started may still be replaying the log.
         self.proposer().raft.linearizable().await.map_err(failed)?;
         let Some(vault) = self.state().residency.vaults.get(&self.link.partner).cloned() else {
             return Ok(());
@@ -207,7 +209,7 @@ impl Run {
         .await
     }
 
-    /// Ends the entries of `scpctl where` whose backups the partner no longer has.
+    /// Removes from `scpctl where` the backups that the partner no longer has.
     async fn confirm_removal(self) {
         if let Ok(listing) = self.link.list(Some(Timestamp(0))).await {
             let before = listing.removed_before.min(self.now());
@@ -221,7 +223,7 @@ impl Run {
         sleep(PAUSE).await;
     }
 
-    /// The outer error: the command may or may not have been applied.
+    /// Proposes a report. If the outer result is an error, the command may or may not have been applied.
     pub(super) async fn propose(&self, report: VaultReport) -> Result<Result<(), Rejection>, VaultError> {
         let (node, partner) = (self.proposer().me(), self.link.partner.clone());
         let command = Command::ReportVault(Box::new(ReportVault { node, partner, report }));
@@ -233,7 +235,7 @@ impl Run {
         self.propose(report).await?.map_err(failed)
     }
 
-    /// Counts one object. Fails only if the whole run has to end.
+    /// Records the outcome for one object. Fails only if the whole run has to end.
     pub(super) fn count(
         &mut self,
         subject: Subject,
@@ -263,7 +265,7 @@ impl Run {
             )));
         }
         let name = key_name(state.resources.get(&key).ok_or_else(|| failed("it is deleted"))?);
-        // Waits for the project's key.
+        // This call waits until the project's key is available.
         self.backups.password(Some(name.project)).await.map_err(failed)?;
         let secret = self.backups.keyring().vault_key(name).map_err(failed)?;
         Ok(Session { partner: Arc::new(self.link.clone()), object: key.id, until, key: secret })

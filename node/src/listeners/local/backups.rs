@@ -17,7 +17,7 @@ use crate::{
     vault::crypto,
 };
 
-/// The largest backup that is taken in: root sends it, and the state of the largest city is below it.
+/// Maximum size of an uploaded backup. Only root can send one, and the state of the largest city is smaller.
 pub(super) const BACKUP_BYTES_MAX: usize = 4 << 30;
 
 pub(super) async fn backup(
@@ -82,7 +82,7 @@ fn remedy(bad: &BadBackup) -> String {
     }
 }
 
-/// Everything whose contents no server has.
+/// Lists the resources whose contents no server has.
 pub(super) fn lost(state: &scp_state::State) -> Vec<LocalLost> {
     let lost = |kind: &str, name: &dyn ToString, project: Option<ProjectId>| LocalLost {
         kind: kind.into(),
@@ -93,7 +93,7 @@ pub(super) fn lost(state: &scp_state::State) -> Vec<LocalLost> {
             .unwrap_or_default(),
     };
     let vms = state.compute.vms.values().map(|vm| lost("vm", &vm.spec.name, Some(vm.spec.project)));
-    // The disk of a VM goes with it.
+    // A VM's root volume is lost with the VM, and is not listed separately.
     let volumes = state.each::<Volume>().filter(|(_, volume)| !volume.is_root);
     let volumes = volumes.map(|(volume, _)| lost("volume", &volume.name, volume.project));
     let databases = state.resources_of(Kind::Database);

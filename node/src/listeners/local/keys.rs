@@ -31,14 +31,16 @@ pub(super) async fn unlock(
     Ok(Json(serde_json::json!({})))
 }
 
-/// The keys with which a city continues from a backup. With a recovery code this server is unlocked, and deals new shares.
+/// Returns the keys for a city that is restored from a backup. With a recovery code, this unlocks the server,
+/// which then distributes new shares of the secret.
 pub(super) fn of_backup(
     daemon: &Daemon,
     keys: &Arc<CityKeys>,
     asked: &LocalBeginAgain,
 ) -> Result<Arc<CityKeys>, LifeError> {
     match &asked.recovery_code {
-        // The restore is refused later, and this server's own city must keep its keys.
+        // This server already belongs to a city, so the restore will be refused later. Leave that city's keys
+        // untouched.
         Some(_) if daemon.member().is_some() => Ok(keys.clone()),
         Some(code) if keys.is_enabled() => {
             open(daemon, keys, code)?;

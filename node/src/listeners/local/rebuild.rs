@@ -18,14 +18,15 @@ use crate::{
     daemon::{Daemon, LifeError},
 };
 
-/// The request can contain a private key and a CA's chain.
+/// Maximum request size. The request can contain a private key and a CA's chain.
 const REQUEST_BYTES_MAX: u64 = 256 << 10;
 
 pub(super) async fn step(State(daemon): State<Arc<Daemon>>) -> Json<String> {
     Json(daemon.rebuild_step.borrow().clone())
 }
 
-/// The server stays without a city until everything is read, so a failed or interrupted request can be repeated.
+/// Rebuilds a city from a backup. The server stays without a city until everything is read, so a failed or
+/// interrupted request can be repeated.
 pub(super) async fn rebuild(
     State(daemon): State<Arc<Daemon>>,
     body: Body,

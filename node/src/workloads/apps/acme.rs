@@ -28,7 +28,7 @@ use crate::{
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// Followers apply a commit, and configure their routers, within this.
+/// Time within which followers apply a commit and configure their routers.
 const SPREAD: Duration = Duration::from_secs(1);
 /// The pause after a failed order. Let's Encrypt allows five failed validations an hour for a host name. It also limits the
 /// orders of an account, which all projects share, so a name that keeps failing is tried less and less often.
@@ -58,7 +58,8 @@ fn after_pause(needed_at: Timestamp, failure: Option<&(Timestamp, String)>) -> T
     failure.map_or(needed_at, |(at, _)| retry(*at).max(needed_at))
 }
 
-/// The certificate in use that has waited longest, so that names which fail slowly do not keep others waiting.
+/// Picks the due certificate that has waited longest, so that names whose orders fail slowly do not starve
+/// the others.
 fn due(state: &State, now: Timestamp) -> Option<(ResourceId, Option<ProjectId>, String)> {
     let has_route = |it: &Certificate| state.takers_of(&it.host).any(|(path, _)| path.is_some());
     let ordered = state
@@ -77,7 +78,7 @@ fn is_renewal(state: &State, id: ResourceId) -> bool {
 }
 
 impl AcmeOrders {
-    /// Of no effect if the resource is gone, or `change` returns nothing.
+    /// Has no effect if the resource is gone, or `change` returns `None`.
     async fn change<T: Of>(&self, id: ResourceId, change: impl FnOnce(&T) -> Option<Spec>) -> Result<()> {
         let state = self.0.published.state();
         let resource = state.resources.get(&ResourceKey { kind: T::KIND, id });
@@ -92,7 +93,7 @@ impl AcmeOrders {
             .result?)
     }
 
-    /// Unless a user has uploaded a certificate, or given the console another name, meanwhile.
+    /// Changes a certificate, unless a user has meanwhile uploaded one or renamed the console.
     async fn change_certificate(
         &self,
         id: ResourceId,
@@ -164,8 +165,9 @@ impl AcmeOrders {
         inspected(&order.finish().await?)
     }
 
-    /// Any project can add a route for any free name. The city's DNS key and its contract with a CA therefore vouch only for
-    /// names that are assigned to the project; other names must lead to the router.
+    /// Orders a certificate. Any project can add a route for any free name, so the city's DNS key and its CA
+    /// account are used as proof only for names assigned to the project. Other names must resolve to the
+    /// router.
     async fn obtain(
         &self,
         acme: &Acme,
@@ -182,7 +184,8 @@ impl AcmeOrders {
         let account = self.account(acme).await?;
         if !is_assigned || acme.dns.is_none() {
             let order = account.order(host).await?;
-            // The CA may remember a proof by the city's DNS key.
+            // The CA may have cached an authorization obtained with the city's DNS key. Allow its reuse only
+            // for a renewal.
             let may_borrow_proof = acme.dns.is_some() && order.is_preauthorized();
             ensure!(!may_borrow_proof || is_renewal(&self.0.published.state(), id), refusal);
             return self.by_http(order, id, host).await;
@@ -191,7 +194,8 @@ impl AcmeOrders {
             Ok(issued) => return Ok(issued),
             Err(error) => error,
         };
-        // The name may be outside the DNS server's zones, or its key's rights.
+        // Fall back to HTTP-01: the name may be outside the DNS server's zones, or the key may not be allowed
+        // to change it.
         let second = async { self.by_http(account.order(host).await?, id, host).await };
         second.await.with_context(|| format!("{error:#}. HTTP-01 failed too"))
     }
@@ -200,7 +204,7 @@ impl AcmeOrders {
         let host = format!("*.{domain}");
         let outcome = async { self.by_dns(acme, &self.account(acme).await?, &host).await }.await;
         let now = self.0.clock.now();
-        // Unless a user has changed the request meanwhile.
+        // Record the result, unless a user has changed the request meanwhile.
         let record = |before: &AppSettings| {
             let mut settings = Some(before.clone()).filter(|it| it.domain == domain)?;
             let order =
@@ -223,10 +227,11 @@ fn inspected(issued: &scp_router::acme::Issued) -> Result<Issued> {
 
 impl Service for AcmeOrders {
     const NAME: &str = "acme";
-    /// Longer than the limits of all steps of an order by DNS-01 and one by HTTP-01, so that a failure is recorded.
+    /// Longer than all steps of a DNS-01 order and an HTTP-01 order together, so that an order's own failure
+    /// is recorded first.
     const DEADLINE: Duration = Duration::from_secs(1200);
 
-    /// A failed order is the certificate's matter, and shows there.
+    /// A failed order does not fail the service. It is recorded on the certificate.
     async fn reconcile(&mut self) -> Result<()> {
         let (state, is_leader) =
             (self.0.published.state(), self.0.raft.status().borrow().leader == Some(self.0.me()));

@@ -22,10 +22,10 @@ use tokio::{
 use super::Applications;
 use crate::machine::Published;
 
-/// For all builds of a node. It bounds the descriptors that they take from `scpd`.
+/// Connection limit for all builds of a node. It bounds the descriptors that they take from `scpd`.
 const CONNECTIONS_MAX: usize = 384;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Behind a proxy, servers often cannot resolve public names.
+/// Timeout of a DNS lookup. Behind a proxy, servers often cannot resolve public names.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stands for an unknown public address when rules are evaluated (RFC 7600). Nothing is sent to it.
 const ANYWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
@@ -71,7 +71,7 @@ async fn resolve(host: String) -> Vec<Ipv4Addr> {
     found.filter_map(|it| if let IpAddr::V4(address) = it.ip() { Some(address) } else { None }).collect()
 }
 
-/// The host that the proxy is given.
+/// Determines the host name or address to pass to the outbound proxy.
 fn destination(
     state: &State,
     proxy: &OutboundProxy,

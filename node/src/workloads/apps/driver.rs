@@ -18,10 +18,10 @@ use tokio_util::io::ReaderStream;
 
 use super::Applications;
 
-/// A rollout waits for each instance's first report.
+/// Polling interval. It is short because a rollout waits for each instance's first report.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL_AT_REST: Duration = Duration::from_millis(500);
-/// A change is sent again after this, because an older observation may have overtaken it.
+/// Delay after which a change is sent again, because an older observation may have overwritten it.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 const EVENTS_MAX: usize = 256;
 const READ_BYTES: usize = 1 << 20;
@@ -57,7 +57,8 @@ impl Applications {
             }
             inputs.shares.insert(share, dir);
         }
-        // A link whose port is in no order yet would be deleted as stray.
+        // Wait for the port first. An interface whose port is not yet in the network configuration would be
+        // deleted as stray.
         if let Some(port) = port {
             self.networks_with(port).await?;
         }
@@ -69,7 +70,7 @@ impl Applications {
         if let Some(port) = port.filter(|_| fact.run == InstanceRun::Starting)
             && let Err(error) = self.networks_with(port).await?.plug(port).await
         {
-            // Its process waits for the link, and has not started.
+            // Removing the instance is safe: its process waits for the network link, and has not started yet.
             self.instances.remove(order.key).await?;
             return Err(io::Error::other(error));
         }
@@ -92,7 +93,7 @@ impl Applications {
         tokio::task::spawn_blocking(move || apps.instances.observe()).await.map_err(io::Error::other)?
     }
 
-    /// Sends what has changed, until nobody listens.
+    /// Sends the changes, until the receiver is gone.
     async fn watch(self: Arc<Self>, events: mpsc::Sender<Fact>) {
         let mut known: BTreeMap<InstanceKey, (InstanceRun, Option<Instant>)> = BTreeMap::new();
         let mut support = self.support();
@@ -113,7 +114,7 @@ impl Applications {
             news.extend(before.into_keys().map(|key| Fact::UnitGone { unit: Unit::Instance(key) }));
             let former = std::mem::replace(&mut support, self.support());
             news.extend((former != support).then(|| Fact::AppSupport(support.clone())));
-            // What does not fit is found by the next observation.
+            // Drop facts that do not fit in the channel. The next observation finds them again.
             news.into_iter().for_each(|fact| drop(events.try_send(fact)));
         }
     }
@@ -160,7 +161,8 @@ impl Driver for InstanceDriver {
     }
 }
 
-/// The driver of volumes, which ends a share's server before its head, so that the file system is unmounted cleanly.
+/// Wraps the volume driver to stop a share's NFS server before the volume's head, so that the file system is
+/// unmounted cleanly.
 pub struct VolumesAndShares(pub Arc<Applications>);
 
 #[async_trait]

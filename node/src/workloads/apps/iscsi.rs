@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::Instant};
 use super::Applications;
 use crate::{freshness, machine::Published, proposer::Proposer, services::Service};
 
-/// Part of the time that a failover takes.
+/// Interval between rounds, which adds to the duration of a failover.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -28,18 +28,20 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// No mail starts later in a session, so that new mail and new settings are noticed.
+/// An SMTP session starts no further mail after this time, so that newly queued mail and changed settings are
+/// picked up.
 const SESSION_TIME: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const RELAY_PAUSE_MAX: Duration = Duration::from_secs(60);
 const MAIL_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
-/// Longer than greylisting takes.
+/// Mail counts as stuck after this time, which is longer than greylisting takes.
 const STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
-/// RFC 5321, section 4.5.4.1.
+/// Queue lifetime of a mail (RFC 5321, section 4.5.4.1).
 const EXPIRES_AFTER: Duration = Duration::from_secs(5 * 86_400);
-/// An old mail does not expire at the first refusal after an outage. So many attempts take hours.
+/// Minimum number of attempts before a mail expires, so that an old mail does not expire at the first refusal
+/// after an outage. This many attempts take hours.
 const ATTEMPTS_MIN: u32 = 20;
-/// Of a node's reply: well below a mesh frame.
+/// Maximum number of mails in a node's reply, which stays well below a mesh frame.
 const LISTED_MAX: usize = 200;
 
 /// The failed attempts since `scpd` started or the relay's settings changed.
@@ -71,7 +73,7 @@ fn age(id: MailId) -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_micros(id.queued_at_us))
 }
 
-/// All mail, with the applications taking turns.
+/// Lists all queued mail, interleaved across applications.
 fn scan(spool: &Spool) -> io::Result<Vec<MailId>> {
     let mut all = Vec::new();
     for app in spool.apps()? {
@@ -104,7 +106,8 @@ impl Applications {
     }
 }
 
-/// Creates the queues of the node's applications, and erases those of deleted ones. A slow relay does not delay it.
+/// Service that creates the mail queues of the node's applications, and erases those of deleted ones. It is
+/// separate from delivery, so a slow relay does not delay it.
 pub(super) struct MailQueues {
     pub(super) apps: Arc<Applications>,
     pub(super) proposer: Proposer,
@@ -113,7 +116,7 @@ pub(super) struct MailQueues {
 }
 
 impl MailQueues {
-    /// None: the node is locked.
+    /// Returns `None` if the node is locked.
     async fn key(&self, state: &State, name: KeyName) -> Option<Digest> {
         let Some(custody) = self.proposer.custody.as_ref().filter(|_| state.keys.is_enabled()) else {
             return Some(Spool::PUBLIC_KEY);
@@ -165,7 +168,7 @@ impl Service for MailQueues {
     }
 }
 
-/// Its rounds fail while the queue is stuck, which `status` reports.
+/// Delivers mail. Its rounds fail while the queue is stuck, which `status` reports.
 pub(super) struct MailDelivery {
     pub(super) apps: Arc<Applications>,
     pub(super) proposer: Proposer,
@@ -180,7 +183,8 @@ impl MailDelivery {
         for (tried, id) in due.into_iter().enumerate() {
             if let Err(error) = self.deliver(&mut session, id).await {
                 self.defer(id, &format!("{error:#}"));
-                // Some relays limit the mails of one connection.
+                // Fail only if the first mail failed, because some relays limit the number of mails per
+                // connection.
                 return if tried == 0 { Err(error) } else { Ok(()) };
             }
             if started_at.elapsed() > SESSION_TIME {
@@ -246,7 +250,8 @@ impl MailDelivery {
         let is_relay_due = failures.relay.as_ref().is_none_or(Failure::is_due);
         let is_due = |id: &MailId| is_relay_due && failures.mails.get(id).is_none_or(Failure::is_due);
         let mut due: Vec<MailId> = all.iter().copied().filter(is_due).collect();
-        // A mail that breaks the connection must not block the others.
+        // Try mails that have not failed first, so that one which breaks the connection does not block the
+        // others.
         due.sort_by_key(|id| failures.mails.get(id).map(|it| it.retry_at));
         due
     }
@@ -254,10 +259,11 @@ impl MailDelivery {
 
 impl Service for MailDelivery {
     const NAME: &str = MAIL_SERVICE;
-    /// Every step of a session has its own time-out.
+    /// A generous deadline, because every step of a session has its own timeout.
     const DEADLINE: Duration = Duration::from_secs(3600);
 
-    /// After a restart the state may name a former relay. Later, delivery needs no quorum.
+    /// Waits for a current state, because after a restart it may still name a former relay. From then on,
+    /// delivery needs no quorum.
     async fn ready(&mut self) {
         while !freshness::is_caught_up(&self.fresh) {
             tokio::time::sleep(INTERVAL).await;

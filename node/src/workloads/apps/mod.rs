@@ -58,9 +58,9 @@ use tokio::net::UnixStream;
 pub use self::driver::{InstanceDriver, VolumesAndShares};
 use crate::{config::Config, core::Core, issuer::Issuer, networks::TenantNetworks};
 
-/// Of a node's reply with log lines: well below a mesh frame.
+/// Maximum size of a node's reply with log lines, well below a mesh frame.
 const LOG_BYTES_MAX: usize = 512 << 10;
-/// So many lines are searched for those of one source.
+/// Number of lines that are searched when filtering by source.
 const LINES_SEARCHED: usize = 100_000;
 
 pub struct Applications {
@@ -75,7 +75,7 @@ pub struct Applications {
     networks: Option<Arc<TenantNetworks>>,
     router_run: PathBuf,
     databases: scp_database::Paths,
-    /// As it was last found.
+    /// What this server can run for applications, as last detected.
     support: Mutex<AppSupport>,
     /// Set while this node is a member of a city.
     pub(crate) snapshots: Mutex<Weak<crate::snapshots::Snapshots>>,
@@ -205,7 +205,8 @@ impl Applications {
         leases.iter().filter_map(Weak::upgrade).map(|it| *it).collect()
     }
 
-    /// Before the server powers off: systemd would wait for a mount whose server has stopped.
+    /// Unmounts all shares before the server powers off. Otherwise systemd would wait for a mount whose NFS
+    /// server has stopped.
     pub(crate) async fn unmount_shares(&self) {
         for volume in self.shares.mounted() {
             if let Err(error) = self.shares.unmount(volume).await {
@@ -271,12 +272,12 @@ impl Applications {
     }
 }
 
-/// The service that every node runs, because any node may lead.
+/// Starts the ACME service. Every node runs it, because any node may become the leader.
 pub fn start_acme(core: &Core) {
     core.start_service(acme::AcmeOrders(core.proposer.clone()));
 }
 
-/// Reads dpkg's database, so it is called seldom.
+/// Detects what this server can run for applications. It reads dpkg's database, so call it seldom.
 fn find_support() -> AppSupport {
     let has = |program: &str| {
         ["/usr/bin", "/usr/sbin", "/sbin"].iter().any(|dir| Path::new(dir).join(program).exists())
@@ -299,14 +300,15 @@ pub fn inspect_certificate(chain: &str, key: &str) -> Result<(Issued, Vec<String
     Ok((Issued { chain: it.chain, key: key.to_owned(), issuer: it.issuer, not_before, not_after }, it.hosts))
 }
 
-/// What other nodes reach through the gateway beside volumes, whose places are given.
+/// The services other than volumes that other nodes reach through the gateway. `volumes` gives the volumes'
+/// paths.
 pub fn behind_gate(volumes: &scp_volume::Paths) -> Box<dyn Others> {
     let (router, databases) = (volumes.run.with_file_name("router"), crate::databases::behind_gate(volumes));
     Box::new(BehindGate { router, databases })
 }
 
 struct BehindGate {
-    /// Its run directory.
+    /// The router's run directory.
     router: PathBuf,
     databases: Box<dyn Others>,
 }

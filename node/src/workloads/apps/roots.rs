@@ -25,11 +25,11 @@ use super::Applications;
 use crate::{freshness, proposer::Proposer, services::Service};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// A server that has just joined reports its packages in several steps.
+/// Delay for changes to settle. A server that has just joined reports its packages in several steps.
 const SETTLE: Duration = Duration::from_secs(2);
-/// For a slow mirror. A build that makes no progress ends much sooner.
+/// Time limit that allows for a slow mirror. A build that makes no progress ends much sooner.
 const BUILD_WITHIN: Duration = Duration::from_secs(6 * 3600);
-/// In the data directory. The package's hook for apt reads it.
+/// Name of a file in the data directory that the package's apt hook reads.
 const NEEDED_PACKAGES: &str = "needed-packages";
 
 pub(super) struct RootBuilder {
@@ -89,7 +89,8 @@ impl Service for RootBuilder {
     }
 }
 
-/// Unpacks the roots in use before a failover needs them, and names each by a link.
+/// Service that unpacks the root file systems in use before a failover needs them, and gives each a named
+/// symlink.
 pub(super) struct RootLinks {
     pub(super) apps: Arc<Applications>,
     pub(super) proposer: Proposer,
@@ -98,7 +99,7 @@ pub(super) struct RootLinks {
 }
 
 impl RootLinks {
-    /// None: the archive is not on this node yet.
+    /// Returns `None` if the archive is not on this node yet.
     async fn unpack(&self, state: &State, root: &RootSpec) -> Result<Option<PathBuf>> {
         let image = state.root_archive(root).and_then(|id| state.compute.images.get(&id));
         let Some(image) = image.filter(|it| it.holders().any(|node| node == self.proposer.me())) else {
@@ -156,7 +157,8 @@ impl Service for RootLinks {
     }
 }
 
-/// A tree that lacks its engine gets another link, so members keep their programs and report the refusal.
+/// Links `name` to an unpacked root. A tree that lacks its database engine is linked under another name
+/// instead, so that members keep their current programs and report the refusal.
 fn link_checked(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
     let refused = format!("{name}{}", Root::REFUSED);
     let is_linked = Root::named(links, name).is_some_and(|it| it.tree == tree);
@@ -197,7 +199,8 @@ impl Applications {
     }
 }
 
-/// A line of package, version and runtime for each of this node's own packages that the city depends on.
+/// Lists the packages installed on this node that the city depends on, one per line with name, version and
+/// runtime.
 fn needed_packages(state: &State, me: NodeId, in_use: &BTreeSet<RootSpec>) -> String {
     let Some(node) = state.nodes.get(&me) else { return String::new() };
     let running = state.units_on(me).filter_map(|unit| match unit {

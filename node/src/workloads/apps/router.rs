@@ -35,11 +35,11 @@ use crate::{
     wire::CertifyRouter,
 };
 
-/// Each round is also the router's health check.
+/// Interval between rounds, each of which is also the router's health check.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Less than it takes to start an instance.
+/// Interval between certification rounds. It is shorter than the start of an instance.
 const CERTIFY_INTERVAL: Duration = Duration::from_millis(250);
-/// Signing takes a thread of `scpd` for some milliseconds.
+/// Maximum number of certificates per round. Signing one takes a thread of `scpd` for a few milliseconds.
 const CERTIFIED_A_ROUND_MAX: usize = 100;
 
 pub(super) struct RouterConfiguration {
@@ -50,9 +50,11 @@ pub(super) struct RouterConfiguration {
     applied: watch::Receiver<u64>,
     fresh: watch::Receiver<Option<Instant>>,
     certificate: watch::Receiver<Vec<HostCertificate>>,
-    /// With the state from which it was derived. None: this node has not been up to date since it started.
+    /// The routing, with the state from which it was derived. `None` if this node has not been up to date
+    /// since it started.
     order: Option<(Arc<State>, Routing)>,
-    /// When the router's address moves away, clients that keep their connections must follow it before this server stops.
+    /// Whether this node has the router's address. When the address moves away, clients with open connections
+    /// must follow it before this server stops.
     holds_address: bool,
 }
 
@@ -138,14 +140,14 @@ impl Service for RouterConfiguration {
     }
 }
 
-/// Each host name has its own: one for all would show every visitor the names of all projects, and one project's routes could
-/// make it too large for clients.
+/// Service that obtains one certificate for each host name. A shared certificate would show every visitor the
+/// names of all projects, and one project's routes could make it too large for clients.
 pub(super) struct RouterCertificates {
     proposer: Proposer,
     issuer: Arc<Issuer>,
-    /// A restarted `scpd` finds the certificates there, so the router is never without them.
+    /// File that stores the certificates across restarts of `scpd`, so that the router is never without them.
     file: PathBuf,
-    /// By host name or wildcard.
+    /// Identities, keyed by host name or wildcard.
     identities: BTreeMap<String, HttpsIdentity>,
     latest: watch::Sender<Vec<HostCertificate>>,
 }
@@ -223,7 +225,8 @@ impl Service for RouterCertificates {
                 }
             }
         }
-        // Only now are others dropped: a node that cannot get certificates may also have an outdated state.
+        // Drop unwanted certificates only after new ones were issued: a node that cannot get certificates may
+        // also have an outdated state.
         if !issued.is_empty() {
             let wanted: BTreeSet<&String> = names.iter().collect();
             self.identities.retain(|name, _| wanted.contains(name));

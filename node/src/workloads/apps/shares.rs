@@ -16,11 +16,11 @@ use tokio::{sync::watch, time::Instant};
 use super::Applications;
 use crate::{freshness, machine::Published, proposer::Proposer, services::Service};
 
-/// Part of the time that a takeover takes.
+/// Interval between rounds, which adds to the duration of a takeover.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
-/// A share that is served or mounted is probed so often.
+/// Interval at which a served or mounted share is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// An instance that was placed a moment ago may have mounted it.
+/// Delay before an unused share is unmounted, because a newly placed instance may have mounted it.
 const UNMOUNT_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct ShareProcesses {
@@ -62,7 +62,7 @@ impl ShareProcesses {
         heads.collect()
     }
 
-    /// Of all releases of the applications that have instances here, evicted ones included.
+    /// The shares of all releases of the applications that have instances here, including evicted ones.
     fn used(&self, state: &State) -> BTreeSet<ResourceId> {
         let units = state.units_on(self.me).chain(state.evictions_on(self.me).map(|eviction| eviction.unit));
         let apps =

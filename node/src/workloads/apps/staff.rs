@@ -16,7 +16,7 @@ pub(super) struct StaffSocket {
     run: PathBuf,
     logins: Arc<StaffLogins>,
     listener: Option<UnixListener>,
-    /// The router bounds their number.
+    /// Requests in progress. The router limits their number.
     requests: JoinSet<io::Result<()>>,
 }
 

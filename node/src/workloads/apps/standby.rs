@@ -11,7 +11,7 @@ use super::Applications;
 use crate::{proposer::Proposer, services::Service};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// An attempt can write gigabytes before it fails.
+/// Delay before a retry. It is long because an attempt can write gigabytes before it fails.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 pub(super) struct StandbyImages {
@@ -20,7 +20,8 @@ pub(super) struct StandbyImages {
     pub(super) tried_at: BTreeMap<(ResourceId, Digest), Instant>,
 }
 
-/// The applications that can fail over to this node, with the archives of their live releases, if it holds those.
+/// Lists the applications that can fail over to this node, each with its live release's archive, if this node
+/// has that.
 fn wanted(state: &State, me: NodeId) -> Vec<(ResourceId, Digest)> {
     let all = state.apps().filter_map(|app| {
         let release = app.status.releases.get(&app.status.live?)?;
@@ -47,7 +48,7 @@ impl Service for StandbyImages {
                 self.apps.images.verify_base(code).await?;
                 let unpacked =
                     self.apps.instances.unpack_images(app, code, &self.apps.archive_file(code)).await;
-                // The next round has a newer state.
+                // Unpack only one application per round, so that the next is chosen from a newer state.
                 return unpacked.with_context(|| format!("cannot unpack the images of app {app}"));
             }
         }

@@ -24,7 +24,7 @@ pub(super) struct Upkeep {
     published: Published,
     fresh: watch::Receiver<Option<Instant>>,
     issuer: Arc<Issuer>,
-    /// None: not since `scpd` started.
+    /// Time of the last cleanup; `None` if there was none since `scpd` started.
     cleaned_at: Option<Instant>,
     ca_pem: Option<String>,
     packages_changed_at: Option<SystemTime>,
@@ -69,7 +69,8 @@ impl Upkeep {
         self.apps.instances.set_city(&scp_app::City { mail, ca_pem, proxy_exceptions })
     }
 
-    /// The former `scpd` may have ended between starting an instance and connecting it.
+    /// Connects instances that are still starting, because the previous `scpd` may have exited between
+    /// starting and connecting one.
     async fn connect_starting(&self, state: &State) -> Result<()> {
         let starting =
             self.apps.instance_facts().await?.into_iter().filter(|fact| fact.run == InstanceRun::Starting);
@@ -114,7 +115,8 @@ impl Service for Upkeep {
         if self.cleaned_at.replace(Instant::now()).is_none() {
             self.connect_starting(&state).await?;
         }
-        // Logs are data of the project: they do not stay where its policy forbids the application.
+        // Remove an application's logs from a node where its project's policy forbids it, because logs are
+        // project data too.
         let is_banned =
             |app| state.nodes.get(&self.me).is_some_and(|me| ban_of_app(&state, app, me).is_some());
         let allowed = state.resources_and_trash_of(Kind::App).filter(|app| !is_banned(app.id));

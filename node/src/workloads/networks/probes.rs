@@ -67,8 +67,9 @@ impl NetworkProbes {
     }
 }
 
-/// Release 0.3 sends no probes, and Open vSwitch's userspace datapath bypasses the rule that receives them. A node without
-/// WireGuard has a warning of its own.
+/// Returns the peers whose tunnels are probed. Excluded are nodes of release 0.3, which send no probes; nodes
+/// with Open vSwitch's userspace datapath, which bypasses the rule that receives them; and nodes without
+/// WireGuard, which have their own warning.
 fn tunnel_peers(state: &State, me: NodeId) -> BTreeSet<IpAddr> {
     let takes_part = |node: &&Node| {
         node.tunnels.as_ref().is_some_and(|it| it.back_end != TunnelBackEnd::OvsUserspace)
@@ -86,7 +87,8 @@ impl TenantNetworks {
         self.in_force.borrow().trouble.clone()
     }
 
-    /// Fails unless this node answers at a floating IP of an external network. None: that of the applications' router.
+    /// Fails unless this node serves a floating IP of an external network. If `external` is `None`, the
+    /// address is that of the applications' router.
     pub fn check_address(&self, external: Option<ResourceId>, address: Ipv4Addr) -> Result<(), String> {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner).clone();
         let fault = published.and_then(|published| {

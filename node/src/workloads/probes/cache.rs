@@ -15,12 +15,13 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-/// How long an outcome is reused for `status`. The console polls after every event.
+/// How long a probe's outcome is reused for `status`. Reuse matters because the console polls after every
+/// event.
 const VALID_FOR: Duration = Duration::from_secs(3);
-/// The same for a success in alerts and metrics.
+/// How long a success is reused for alerts and metrics.
 const SUCCESS_VALID_FOR: Duration = Duration::from_secs(60);
-/// A success that came too late for its caller is reused until this time after the probe's start, so that the caller's next
-/// requests find the outcomes of all slow probes together.
+/// A success that arrived too late for its caller is reused until this long after the probe's start, so that
+/// the caller's next request finds the outcomes of all slow probes.
 const SLOW_SUCCESS_VALID_UNTIL: Duration = Duration::from_secs(DOWN_AFTER.as_secs() + 2);
 /// A service whose probe is still running after this time is down.
 const DOWN_AFTER: Duration = Duration::from_secs(8);

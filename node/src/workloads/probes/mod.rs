@@ -63,11 +63,11 @@ async fn run(engines: &Engines, target: Target) -> Result<Outcome> {
 async fn halted_guests(engines: &Engines, mut vms: BTreeSet<VmId>) -> Outcome {
     let facts = match engines.hypervisor.observe().await {
         Ok(facts) => facts,
-        // Guests keep running without libvirt.
+        // The outcome is unknown, because guests keep running while libvirt is down.
         Err(error) => return Outcome::Unknown(error.to_string()),
     };
     for fact in facts {
-        // A guest is held for a moment during a snapshot or a migration.
+        // Count a held guest as running: it is only paused briefly, for a snapshot or a migration.
         if let Fact::Vm(guest) = fact
             && (guest.run == RunState::Running || guest.is_held)
         {

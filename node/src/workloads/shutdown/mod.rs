@@ -43,11 +43,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 const RESUME_AFTER: Duration = Duration::from_secs(600);
-/// For a server that shuts down alone. systemd ends a shutdown by force after 30 minutes; see also `scpd.service`.
+/// Time limit for a server that shuts down alone. systemd ends a shutdown by force after 30 minutes; see also
+/// `scpd.service`.
 pub(crate) const ALONE_WITHIN: Duration = Duration::from_secs(25 * 60);
-/// Nothing fails over while such a server stops its storage. The unit's `ExecStopPost` waits for slower engines.
+/// Time limit for stopping storage when a server shuts down alone. It is short because nothing fails over
+/// meanwhile. The unit's `ExecStopPost` waits for slower database engines.
 const ALONE_STORAGE_WITHIN: Duration = Duration::from_secs(5);
-/// Guests are powered off after this part of the time, and storage stops after the second part at the latest.
+/// Fraction of the shutdown time after which guests are powered off. Storage stops after
+/// `BEFORE_STORAGE_PART` at the latest.
 const GUESTS_PART: f64 = 0.7;
 const BEFORE_STORAGE_PART: f64 = 0.8;
 
@@ -83,7 +86,7 @@ impl Shutdown {
         matches!(*self.order.borrow(), Some(Order::City { .. }))
     }
 
-    /// A later request can shorten the deadline.
+    /// Starts a shutdown together with the rest of the city. A later request can shorten the deadline.
     pub async fn start_with_city(&self, within_ms: u64) -> Result<(), String> {
         let deadline = Instant::now() + Duration::from_millis(within_ms);
         if self.order.borrow().is_none() && system_state().await.is_none_or(|state| state == "offline") {
@@ -103,7 +106,8 @@ impl Shutdown {
         Ok(())
     }
 
-    /// If the whole server is shutting down, returns when its workloads have stopped. They outlive a restart of `scpd`.
+    /// If the whole server is shutting down, waits until its workloads have stopped. If only `scpd` stops,
+    /// they keep running.
     pub async fn before_exit(&self) {
         if system_state().await.is_some_and(|state| state == "stopping") {
             self.order.send_if_modified(|order| order.is_none() && order.replace(Order::Server).is_none());
@@ -111,7 +115,7 @@ impl Shutdown {
         }
     }
 
-    /// Executes the orders, and never returns.
+    /// Executes shutdown requests. Never returns.
     pub async fn run(self, proposer: Proposer, engines: Engines) {
         let mut orders = self.order.subscribe();
         let node = steps::Node { proposer, engines };
@@ -136,7 +140,7 @@ impl Shutdown {
         }
     }
 
-    /// A shorter deadline repeats the steps, and the stage never goes back meanwhile.
+    /// Advances the stage. A shorter deadline repeats the steps, but the stage never goes back.
     fn enter(&self, stage: Stage) {
         tracing::info!(?stage, "shutdown");
         self.stage.send_modify(|known| *known = stage.max(*known));
@@ -156,7 +160,7 @@ impl Shutdown {
         within(deadline, node.stop_storage()).await;
         self.enter(Stage::Stopped);
         within(deadline, wait_for_others(&node.proposer, Stage::Stopped, deadline)).await;
-        // The other nodes read this stage meanwhile.
+        // Wait a little, so that the other nodes can still read our final stage.
         sleep_until(deadline.min(Instant::now() + 2 * POLL_INTERVAL)).await;
         if let Err(why) = systemctl("poweroff").await {
             tracing::error!(why, "the shutdown cannot power off this server");
@@ -164,7 +168,8 @@ impl Shutdown {
         sleep_until(deadline).await;
     }
 
-    /// Applications serve until the guests have stopped, because the city replaces them only when the node is down.
+    /// Shuts down this node alone. Applications serve until the guests have stopped, because the city
+    /// replaces them only when the node is down.
     async fn alone(&self, node: &steps::Node) {
         let start = Instant::now();
         let after = |part| start + ALONE_WITHIN.mul_f64(part);
@@ -176,13 +181,13 @@ impl Shutdown {
         self.enter(Stage::Stopped);
     }
 
-    /// For a service that would start again what the shutdown has stopped.
+    /// Wraps a service that would otherwise restart what the shutdown has stopped.
     pub fn pausing<S: Service>(&self, service: S) -> Pausing<S> {
         Pausing { service, stage: self.stage() }
     }
 }
 
-/// What `systemctl is-system-running` prints; none without that program.
+/// The output of `systemctl is-system-running`; `None` if that program is missing.
 async fn system_state() -> Option<String> {
     let mut command = tokio::process::Command::new("systemctl");
     let output = program::output(command.arg("is-system-running"), Limit::PROGRESS).await.ok()?;
@@ -207,7 +212,8 @@ async fn wait_for(proposer: &Proposer, node: NodeId, wanted: Stage, deadline: In
     while seen_at.elapsed() < SILENCE_MAX {
         match wire::call(transport, node, GetShutdownStage {}, ANSWER_TIMEOUT).await {
             Ok(stage) if stage >= wanted => return,
-            // In the last wait, a running node may already have been switched on again.
+            // Tell a node that is still running to shut down, except in the last stage, when it may already
+            // have been switched on again.
             Ok(Stage::Running) if wanted < Stage::Stopped => {
                 let within_ms = steps::ms_until(deadline);
                 let _ = wire::call(transport, node, ShutDown { within_ms }, ANSWER_TIMEOUT).await;

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::POLL_INTERVAL;
 use crate::{apps::InstanceDriver, chunks::Engines, proposer::Proposer};
 
-/// A libvirtd that fails so often is not waited for.
+/// Maximum number of passes over the guests. If libvirtd fails this often, the shutdown continues without it.
 const GUEST_PASSES_MAX: u32 = 20;
-/// Long enough for most cron jobs and release commands.
+/// Time that tasks get to finish, which is enough for most cron jobs and release commands.
 const TASKS_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) struct Node {
@@ -36,8 +36,8 @@ impl Node {
         }
     }
 
-    /// The driver records these stops as ordered, so the guests start again whatever their restart policy is. A further pass
-    /// finds guests whose start was in progress.
+    /// Stops all guests. The driver records these stops as requested, so the guests start again later
+    /// regardless of their restart policy. Repeated passes catch guests that were just starting.
     pub(super) async fn stop_guests(&self, deadline: Instant) {
         for pass in 0..GUEST_PASSES_MAX {
             let state = self.proposer.published.state();
@@ -59,7 +59,8 @@ impl Node {
         }
     }
 
-    /// Tasks are not removed: their records keep them from running twice.
+    /// Stops application instances. Tasks are not removed, because their records keep them from running
+    /// twice.
     pub(super) async fn stop_instances(&self) {
         let state = self.proposer.published.state();
         let can_repeat = |key: &InstanceKey| {
@@ -94,7 +95,8 @@ impl Node {
         running.collect()
     }
 
-    /// Closing a head first stops its share or iSCSI target, and leaves its replicas equal, so they need no resync.
+    /// Stops storage. Closing a head first stops its share or iSCSI target, and leaves its replicas
+    /// identical, so they need no resync.
     pub(super) async fn stop_storage(&self) {
         let (state, me) = (self.proposer.published.state(), self.proposer.me());
         let close = |unit| match unit {

@@ -38,12 +38,14 @@ use crate::{
     wire::{self, TakeSnapshot},
 };
 
-/// Longer than the timers of the freeze, the holds and two commits together.
+/// Timeout of a snapshot request. It exceeds the combined timeouts for freezing the guest, holding writes,
+/// and two commits.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
-/// A head that starts, ends or is held for a backup is waited for. An attempt that timed out on a lost server is repeated.
+/// How long to retry while a head is starting, stopping or held for a backup. An attempt that timed out on a
+/// lost server is also repeated.
 const RETRY_FOR: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Half of the time for which the router holds an application's requests.
+/// Timeout of a release's snapshot: half of the time for which the router holds an application's requests.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Snapshots {
@@ -51,7 +53,7 @@ pub(crate) struct Snapshots {
     engines: Engines,
 }
 
-/// The side of the heads' node.
+/// Handles a snapshot request on the node that runs the heads.
 pub(crate) fn answer<'a>(
     proposer: &Proposer,
     engines: &Engines,
@@ -66,7 +68,8 @@ impl Snapshots {
         Self { proposer: proposer.clone(), engines: engines.clone() }
     }
 
-    /// None: the volumes cannot have a snapshot. One that was never opened has no data of its own, and may have no replica.
+    /// Returns `None` if the volumes cannot have a snapshot. A volume that was never opened has no data of
+    /// its own, and may have no replica.
     pub(crate) async fn take(
         &self,
         vm: Option<VmId>,
@@ -98,7 +101,7 @@ impl Snapshots {
         let why = loop {
             match self.attempt(TakeSnapshot { vm, volumes: volumes.to_vec(), owner }).await {
                 Ok(taken) => return Ok(taken),
-                // Each attempt would freeze the guest again.
+                // Do not retry if a guest is running, because each attempt would freeze it again.
                 Err(why) if has_guest || started.elapsed() >= RETRY_FOR => break why,
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
@@ -148,7 +151,7 @@ impl Snapshots {
         let index = self.report(for_each(&order.volumes, id, &SnapshotReport::Begin(order.owner))).await?;
         let outcome = self.take_begun(order, id, index).await;
         if outcome.is_err() && matches!(order.owner, SnapshotOwner::Unclaimed | SnapshotOwner::Export) {
-            // Otherwise it expires.
+            // Ignore a failure: the snapshot then expires by itself.
             let _ = self.report(for_each(&order.volumes, id, &SnapshotReport::Discard)).await;
         }
         match outcome {
@@ -162,7 +165,7 @@ impl Snapshots {
         if let Some(volume) = order.volumes.iter().find(|it| !state.has_snapshot(**it, id)) {
             return Err(about(&state, *volume, "it is being reverted, restored or deleted"));
         }
-        // First: the guest writes while it freezes.
+        // Freeze the guest before holding writes, because freezing makes it flush its own writes.
         let guest = match order.vm {
             Some(vm) => self.engines.hypervisor.freeze(vm).await,
             None => None,
@@ -209,7 +212,7 @@ impl Snapshots {
         Ok(reports)
     }
 
-    /// A volume without a head needs no hold.
+    /// Holds writes to a volume. A volume without a head needs no hold.
     async fn hold(&self, volume: ResourceId) -> io::Result<(HeldVolume, Option<Held>)> {
         let state = self.proposer.published.state();
         let status = state.storage.volumes.get(&volume).ok_or_else(|| failed("the volume was deleted"))?;
@@ -217,7 +220,8 @@ impl Snapshots {
             return Err(about(&state, volume, "no server with an in-sync replica is up"));
         }
         if status.head.is_none() && state.holdout(Unit::Head(volume)).is_none() {
-            // After a lost head the replicas may differ, so the others receive the snapshot from the first.
+            // After a head was lost the replicas may differ, so snapshot only the first. The others copy the
+            // snapshot from it.
             let count = if status.contents == Contents::MayDiffer { 1 } else { usize::MAX };
             let sources =
                 state.openable(status).filter(|node| status.is_current(*node)).take(count).collect();
@@ -239,8 +243,9 @@ impl Snapshots {
         Ok(answer.index)
     }
 
-    /// Takes a snapshot of a persistent application's files if this instance is the first to merge a new package into them.
-    /// The release continues without one, but only once the failure is recorded: a later attempt would see merged files.
+    /// Takes a snapshot of a persistent application's files if this instance is the first to merge a new
+    /// package into them. If the snapshot fails, the release continues, but only after the failure is
+    /// recorded, because a later attempt would capture already merged files.
     pub(crate) async fn before_merge(&self, key: InstanceKey) -> io::Result<()> {
         let state = self.proposer.published.state();
         let Some((share, owner)) = due_before_merge(&state, key) else { return Ok(()) };
@@ -249,7 +254,8 @@ impl Snapshots {
             tracing::warn!(app = %key.app, ?taken, "a release continues without a snapshot");
             self.report(for_each(&[share], ImageId(Uuid::new_v4()), &SnapshotReport::Begin(owner))).await?;
         } else if state.app(key.app).is_some_and(|it| !it.spec.template.databases.is_empty()) {
-            // MariaDB restores whole seconds, so the new release must not write in the snapshot's second.
+            // Wait for the next second. MariaDB restores only to whole seconds, so the new release must not
+            // write in the snapshot's second.
             sleep(Duration::from_millis(1000 - self.proposer.clock.now().0 % 1000)).await;
         }
         Ok(())

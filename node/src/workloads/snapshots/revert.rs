@@ -21,12 +21,14 @@ use crate::{
     volume_capture::lineage,
 };
 
-/// The pauses between as many attempts outlast the start of a head and its first reports.
+/// Maximum failed attempts of a revert. The pauses between them add up to more than a head needs to start and
+/// send its first reports.
 const FAILURES_MAX: u32 = 8;
-/// Each check of the space for an image reads and unpacks it.
+/// Pause between checks whether an image fits. Each check reads and unpacks the image.
 const IMAGE_SPACE_PAUSE: Duration = Duration::from_secs(60);
 
-/// A revert waits for the checks of its group, and for its image to reach this node.
+/// Whether a revert can take its next step. It waits for the checks of the other reverts in its group, and
+/// for its image to reach this node.
 pub(super) fn is_due(state: &State, revert: Revert, me: NodeId) -> bool {
     !revert.is_checked
         || state.is_committed(revert) && (revert.of.is_some() || state.revert_sources(revert).contains(&me))
@@ -36,11 +38,12 @@ pub(super) fn is_due(state: &State, revert: Revert, me: NodeId) -> bool {
 pub(super) struct Step {
     pub(super) volume: ResourceId,
     pub(super) head: Epoch,
-    /// The step writes. Otherwise it checks.
+    /// Whether the check has passed, so that the step writes. Otherwise the step only checks.
     pub(super) is_checked: bool,
 }
 
-/// The node of the current replica whose disk has the least free space, and that space in bytes. None: no disk is measured.
+/// Returns the node of the current replica whose disk has the least free space, and that space in bytes.
+/// `None` if no disk has been measured.
 fn fullest(state: &State, status: &VolumeStatus, live: &LiveNodes) -> Option<(NodeId, u64)> {
     let live = live.all();
     let measured = state.openable(status).filter(|node| status.is_current(*node)).filter_map(|node| {
@@ -68,7 +71,7 @@ impl Snapshots {
         let to = Destination { volume, head, is_blank: revert.is_blank, free_bytes };
         let mut outcome = self.execute(&state, to, revert).await;
         if to.is_blank && outcome.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull) {
-            // The space of an earlier attempt is used again.
+            // Retry with the space that an earlier attempt has written counted as free, because it is reused.
             let written = self.data_bytes(&state, volume, node).await.unwrap_or(0);
             if written > 0 {
                 let free_bytes = free_bytes.saturating_add(written);

@@ -27,9 +27,10 @@ use crate::{
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The replicas are visited in every fourth round.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
-/// A revert first waits for its head.
+/// Backoff for retrying a revert, which first has to wait for its head.
 const REVERT_RETRY: Backoff = Backoff::from_millis(100, 5_000);
-/// A copy that lacks space writes to the system disk in each attempt.
+/// Backoff for retrying a copy. The maximum is long, because a copy that lacks space writes to the system
+/// disk in each attempt.
 const COPY_RETRY: Backoff = Backoff::from_millis(2_000, 3_600_000);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +40,7 @@ enum Task {
 }
 
 struct Running {
-    /// Of the last attempt, until the next one starts.
+    /// Error of the last attempt, until the next one starts.
     error: watch::Receiver<Option<String>>,
     _stop: DropGuard,
 }
@@ -147,8 +148,9 @@ fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
     Running { error, _stop: stop.drop_guard() }
 }
 
-/// Whether an entry records a failed snapshot of a release, and is no longer needed. A rollback selects the application's newest
-/// entry, or the newest of one release, so a failure stays while it keeps a rollback from selecting older data.
+/// Whether an entry records a release's failed snapshot, and can be removed. A rollback selects the newest
+/// entry of the application or of one release, so a failure must stay as long as it prevents a rollback from
+/// selecting older data.
 fn is_obsolete_failure(snapshots: &[VolumeSnapshot], index: usize) -> bool {
     let SnapshotOwner::Release { app, live, .. } = snapshots[index].owner else { return false };
     let release_of = |it: &VolumeSnapshot| {
@@ -161,7 +163,8 @@ fn is_obsolete_failure(snapshots: &[VolumeSnapshot], index: usize) -> bool {
 }
 
 impl Snapshots {
-    /// The state must be older than the replica's list, or a new snapshot would be reported as lost.
+    /// Reconciles a replica's snapshots with the state. `state` must have been read before the replica's
+    /// list, or a new snapshot would be reported as lost.
     async fn reconcile_replica(&self, state: &State, volume: ResourceId) -> Result<()> {
         let (driver, me) = (driver(&self.engines)?, self.proposer.me());
         let Some(status) = state.storage.volumes.get(&volume) else { return Ok(()) };
@@ -171,7 +174,8 @@ impl Snapshots {
         let (mut wanted, mut reports) = (Vec::new(), Vec::new());
         for (index, snapshot) in status.snapshots.iter().enumerate() {
             let (id, mut sources) = (snapshot.id, state.snapshot_sources(status, snapshot));
-            // A replica that is not in sync would store all of the snapshot's data.
+            // Fetch a snapshot only once our replica is in sync. Before that, it would have to store all of
+            // the snapshot's data.
             sources.retain(|node| *node != me && status.is_current(me));
             wanted.push(WantedSnapshot { id: id.0.as_u128(), sources: peers(state, &sources) });
             let complete =

@@ -27,12 +27,14 @@ use crate::{
 };
 
 const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
-/// A folder of this server that does not answer within this is not there.
+/// A local folder that does not respond within this time counts as absent.
 const HERE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A new repository on a slow disk, and a key that is slow to try for whoever guesses.
+/// Timeout that allows for creating a repository on a slow disk, and for the deliberately slow check of a
+/// key.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Opening tries every key of a folder, at half a second each, and older releases added one for each schedule.
+/// Timeout for opening a folder. Each of its keys is tried, at half a second each, and older releases added
+/// one for each schedule.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(100);
 
 const ENDED_EARLY: &str = "it is damaged, or the server with its folder failed";
@@ -58,7 +60,7 @@ pub async fn list_here(
     listed.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))
 }
 
-/// That of a schedule, if this server sees it.
+/// The repository of a schedule, if this server can see its folder.
 async fn here(state: &State, keyring: &Keyring, schedule: ResourceId) -> Result<Repository, Refusal> {
     let not_here = || Refusal::new(RefusalKind::NotHere, "its folder is not on this server");
     let (resource, schedule) = super::find(state, schedule).ok_or_else(not_here)?;
@@ -70,7 +72,7 @@ async fn here(state: &State, keyring: &Keyring, schedule: ResourceId) -> Result<
     Ok(Repository::new(&schedule.folder, &key).await)
 }
 
-/// Sends a backup to whoever asked for it: its length first, so that a missing end is noticed.
+/// Sends a backup to its requester, with the length first so that truncation is noticed.
 pub async fn send(backups: &Backups, schedule: ResourceId, backup: SavedVolume) -> Result<Sender, Refusal> {
     let repository = here(&backups.state(), &backups.keyring(), schedule).await?;
     let workspace =
@@ -79,7 +81,7 @@ pub async fn send(backups: &Backups, schedule: ResourceId, backup: SavedVolume) 
     Ok(Sender { length: backup.size_bytes, contents })
 }
 
-/// A backup on its way out.
+/// A backup that is being streamed to a client.
 pub struct Sender {
     length: u64,
     contents: ByteStream,
@@ -100,7 +102,7 @@ impl Sender {
     }
 }
 
-/// All servers that are up, this one first: nothing needs the network then.
+/// Returns all servers that are up. This one comes first, because it needs no network.
 fn servers(proposer: &Proposer, state: &State) -> Vec<NodeId> {
     let mut up: Vec<NodeId> = state.nodes.values().filter(|node| node.is_up()).map(|node| node.id).collect();
     up.sort_by_key(|node| *node != proposer.me());
@@ -128,7 +130,7 @@ fn refused(Refusal { kind, why, .. }: Refusal) -> ClusterError {
     }
 }
 
-/// Finds the folder, and makes it one that takes backups. In a city with encryption its key is returned wrapped.
+/// Finds the folder and prepares it for backups. In a city with encryption, its key is returned wrapped.
 pub async fn open(
     proposer: &Proposer,
     custody: Option<Arc<Custody>>,
@@ -144,7 +146,7 @@ pub async fn open(
         let wrapped = keyring.wrap(name, key.as_bytes());
         wrapped.map_err(|locked| ClusterError::refused(keys::Unavailable::from(locked).to_string()))
     };
-    // A locked server refuses before it writes to the folder.
+    // Try the key first, so that a server without the city's secret fails before it writes to the folder.
     wrap("")?;
     let (repository, key) = find_and_prepare(proposer, &keyring, order).await?;
     Ok(OpenedFolder { repository, key: String::new(), wrapped_key: Some(wrap(&key)?) })
@@ -169,7 +171,7 @@ async fn find_and_prepare(
     let seen = join_all(looks).await.into_iter().filter_map(|(node, looked)| Some((node, looked?)));
     let mut seen: Vec<(NodeId, Option<Digest>)> = seen.collect();
     let ban = |node: NodeId| order.barred.iter().find(|(barred, _)| *barred == node).map(|(_, why)| why);
-    // An empty folder of the same name on another server is not the one that was meant.
+    // If any server's folder has backups, ignore empty folders of the same name on other servers.
     let has_backups = seen.iter().any(|(_, found)| found.is_some());
     seen.retain(|(_, found)| found.is_some() || !has_backups);
     if let Some(why) = seen.iter().map(|(node, _)| ban(*node)).reduce(|all, next| next.and(all)).flatten() {
@@ -210,7 +212,7 @@ async fn find_and_prepare(
     Ok((prepared.map_err(refused)?, key))
 }
 
-/// Asks servers until one sees the folder of the schedule.
+/// Lists a schedule's backups, querying servers until one can access its folder.
 pub async fn list(
     proposer: &Proposer,
     keyring: &Keyring,
@@ -239,7 +241,7 @@ fn unseen(state: &State, schedule: ResourceId) -> ClusterError {
     ClusterError::Refused { why }
 }
 
-/// The bytes of a backup, from a server that sees it.
+/// Reads a backup from a server that can access it.
 pub async fn read(
     backups: &Backups,
     schedule: ResourceId,
@@ -272,7 +274,7 @@ fn received(mut duplex: Duplex, length: u64, volume: Name) -> ByteStream {
         *count += piece.as_ref().map_or(0, |piece| piece.len() as u64);
         std::future::ready(Some(piece.map(|piece| (*count, piece))))
     });
-    // The last piece is the one with which all of it is there.
+    // Append an end marker, to detect a stream that ends before the announced length.
     let ended = futures::stream::once(async { Ok((u64::MAX, bytes::Bytes::new())) });
     let mut total = 0;
     Box::pin(counted.chain(ended).filter_map(move |piece| {

@@ -49,11 +49,11 @@ use crate::{
     vm_capture, volume_capture,
 };
 
-/// How often schedules are looked at.
+/// Interval at which schedules are checked.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// How often a note is repeated that others were faster with.
+/// Maximum number of attempts to update a schedule when concurrent updates win.
 const TRIES: usize = 10;
-/// After a failed capture, its replicas take a moment until they can be frozen again.
+/// Pause after a failed capture, because the replicas take a moment until they can be frozen again.
 const UNFREEZE_PAUSE: Duration = Duration::from_secs(2);
 
 /// What a node needs for backups of volumes.
@@ -67,7 +67,7 @@ pub struct VolumeBackups {
 /// A volume that is to be saved.
 struct Due {
     volume: SavedVolume,
-    /// None: it is frozen when its turn comes.
+    /// The volume's frozen replica. If `None`, it is frozen just before it is saved.
     captured: Option<FrozenVolume>,
 }
 
@@ -128,8 +128,8 @@ impl VolumeBackups {
         by_repository
     }
 
-    /// Whether another server runs a schedule in this repository. Two claims at the same moment can both pass; then one
-    /// run waits for restic's lock.
+    /// Whether another server is running a schedule in this repository. Two simultaneous claims can both pass
+    /// this check; one run then waits for restic's lock.
     fn is_used_elsewhere(&self, repository: Digest) -> bool {
         let state = self.proposer.published.state();
         let sharing =
@@ -138,7 +138,7 @@ impl VolumeBackups {
         runs.any(|run| run.node != self.me() && is_up(&state, run.node))
     }
 
-    /// Whether a volume that is due may not be on this server.
+    /// Whether the data rules forbid this server to handle one of the volumes that are due.
     fn is_forbidden_here(&self, resource: &Resource, schedule: &BackupSchedule) -> bool {
         let state = self.proposer.published.state();
         let Some(here) = state.nodes.get(&self.me()) else { return false };
@@ -152,11 +152,12 @@ impl VolumeBackups {
         else {
             return;
         };
-        // A server that the data rules allow goes first. Without one, this run reports why the backup fails.
+        // Let a server that the data rules allow go first. If there is none, this run reports why the backup
+        // fails.
         if self.is_forbidden_here(&resource, &schedule) {
             tokio::time::sleep(2 * INTERVAL).await;
         }
-        // Another server that sees the folder may be unlocked.
+        // If this server lacks the city's secret, another server with access to the folder may have it.
         let is_locked =
             matches!(keys::of_schedule(&self.keys, &resource, &schedule), Err(keys::Unavailable::Locked(_)));
         let found = Progress::default().watch(None, repository::look(&schedule.folder)).await;
@@ -167,7 +168,7 @@ impl VolumeBackups {
         }
         let is_here = found.ok().flatten().flatten() == Some(schedule.repository);
         if !is_here || is_locked || self.is_used_elsewhere(schedule.repository) {
-            // A claim from before a restart would keep the other servers out of the folder.
+            // Release our claim from before a restart, which would keep the other servers out of the folder.
             if schedule.run.is_some_and(|run| run.node == self.me()) {
                 self.note(id, |schedule| schedule.run = None).await;
             }
@@ -186,7 +187,7 @@ impl VolumeBackups {
         self.note(id, |schedule| schedule.run = None).await;
     }
 
-    /// The repository of a schedule, without the locks that ended runs have left.
+    /// Opens a schedule's repository, and removes the locks that ended runs have left.
     async fn open(&self, resource: &Resource, schedule: &BackupSchedule) -> Result<Repository, String> {
         let key = keys::of_schedule(&self.keys, resource, schedule).map_err(|error| error.to_string())?;
         let repository = Repository::new(&schedule.folder, &key).await;
@@ -224,10 +225,12 @@ impl VolumeBackups {
         if let Err(FolderError::Failed(why)) = &tidied {
             let state = self.proposer.published.state();
             let known = state.spec_of::<BackupSchedule>(id).into_iter().flat_map(|known| &known.volumes);
-            // The reason for a missing backup is the more important one.
+            // Record this only for volumes without a failure, because the reason for a missing backup is more
+            // important.
             let saved: Vec<ResourceId> =
                 known.filter(|(_, backups)| backups.failure.is_none()).map(|(volume, _)| *volume).collect();
-            // Dated at the start of the run, so that it does not postpone a backup that has become due since.
+            // Date the failure at the start of the run, so that it does not postpone a backup that has become
+            // due since.
             self.note_failure(id, &saved, failure(now, &format!("old backups cannot be removed: {why}")))
                 .await;
         }
@@ -256,7 +259,7 @@ impl VolumeBackups {
         self.note(id, noted).await;
     }
 
-    /// Takes the volumes of a VM at one instant, if that is possible.
+    /// Captures the volumes of a VM at the same instant, if possible.
     async fn capture(&self, vm: VmId, group: &mut [Due]) {
         let volumes: Vec<ResourceId> = group.iter().map(|due| due.volume.volume).collect();
         let disks = self.proposer.published.state().volumes_of(vm).count() as u64;
@@ -274,7 +277,7 @@ impl VolumeBackups {
         }
     }
 
-    /// Fails only if the whole run has to end.
+    /// Backs up a volume and records the result. Fails only if the whole run has to end.
     async fn save_and_note(
         &self,
         state: &State,
@@ -334,7 +337,8 @@ impl VolumeBackups {
         Ok(VolumeBackup { at, node: self.me(), size_bytes, added_bytes })
     }
 
-    /// Removes expired and unfinished backups. Retention counts only finished ones, so a failure displaces none.
+    /// Removes expired and unfinished backups. Retention counts only finished backups, so a failed one never
+    /// displaces a good one.
     async fn tidy(
         &self,
         id: ResourceId,
@@ -355,7 +359,8 @@ impl VolumeBackups {
         repository.prune().await
     }
 
-    /// Has the city remember it; whether it does. What others changed meanwhile stays.
+    /// Records a change in the state, and returns whether that succeeded. Concurrent changes by others are
+    /// preserved.
     async fn note(&self, id: ResourceId, change: impl Fn(&mut BackupSchedule)) -> bool {
         for _ in 0..TRIES {
             let state = self.proposer.published.state();
@@ -365,7 +370,7 @@ impl VolumeBackups {
                 BackupSchedule::of(&known.spec).expect("it was looked for among its kind").clone();
             let before = schedule.run;
             change(&mut schedule);
-            // Another one was faster.
+            // Detect that another node claimed the run first.
             let is_claim = schedule.run.is_some() && schedule.run != before;
             if is_claim && before.is_some_and(|run| run.node != self.me() && is_up(&state, run.node)) {
                 return false;

@@ -25,10 +25,10 @@ use super::{
     Filter, FromNode, Note, ORDERS_MAX, Order, Orders, Told, WatchEnd,
 };
 
-/// Maximum events queued for one subscription's reader. A ring's worth would be no better: the node notifies
-/// a reader that is that far behind.
+/// Maximum events queued for one subscription's reader. Queueing as many as the node retains would not help,
+/// because the node notifies a reader that is that far behind.
 pub const WAITING_MAX: usize = 4096;
-/// Maximum callers' orders queued for the task; further callers wait.
+/// Maximum requests queued for the background task; further callers wait.
 const ORDERS_WAITING: usize = 64;
 /// Maximum frames that were read and not delivered yet.
 const FRAMES_WAITING: usize = 2;
@@ -64,7 +64,8 @@ type Run = Arc<[Arc<Event>]>;
 struct Progress {
     /// Number of events that the client has not consumed yet.
     waiting: AtomicUsize,
-    /// A position that the node reported while no events were queued: nothing else is due up to here.
+    /// The last position that the node reported while no events were queued. No more events will arrive up to
+    /// this sequence number.
     upto: AtomicU64,
 }
 
@@ -103,8 +104,8 @@ impl WatchClient {
         Ok(Self { wishes })
     }
 
-    /// Watches from now on, or from after an event. Returns when the node has started the subscription, which
-    /// then receives all later events, and all events after `after`.
+    /// Subscribes to the events after `after`, or from now on. Returns once the node has started the
+    /// subscription, so no later event is missed.
     pub async fn subscribe(&self, filter: Filter, after: Option<u64>) -> Result<Subscription, WatchEnd> {
         let (answer, answered) = oneshot::channel();
         let wish = Wish::Subscribe { filter, after, answer };
@@ -180,7 +181,8 @@ async fn carry(
     mut told: mpsc::Receiver<FromNode<Event>>,
     mut wishes: mpsc::Receiver<Wish>,
 ) {
-    // Write orders in a separate task: while the node waits for us to read, it may not be reading.
+    // Write in a separate task to avoid a deadlock: while the node waits for us to read, it may not be
+    // reading.
     let (orders, ordered) = mpsc::channel(1);
     let writing = tokio::spawn(write(writer, ordered));
     let mut desk = Desk::default();
@@ -277,7 +279,8 @@ impl Desk {
         match note {
             Note::Ready { id, sequence } => {
                 let Some(answer) = self.asked.remove(&id) else { return };
-                // Each run has at least one event, so the event limit also suffices for runs.
+                // Each group of events has at least one, so the limit on queued events is also enough for
+                // this channel.
                 let (runs, told) = mpsc::channel(WAITING_MAX);
                 let (end, ended) = oneshot::channel();
                 let progress = Arc::new(Progress::default());

@@ -42,12 +42,13 @@ use crate::event_visibility::SubjectKind;
 
 /// Maximum number of subscriptions per stream.
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
-/// Maximum subscriptions across all streams of one node. Each costs a number and its share of a filter.
+/// Maximum subscriptions across all streams of one node. Each needs memory only for its id and a shared
+/// filter.
 pub const NODE_SUBSCRIPTIONS_MAX: usize = 64 << 10;
-/// Maximum orders per frame: enough to start all subscriptions of a stream, and to end as many.
+/// Maximum requests per frame: enough to start all subscriptions of a stream, and to end as many.
 const ORDERS_MAX: usize = 2 * SUBSCRIPTIONS_MAX;
-/// Maximum events per frame: few enough that a full frame, with a separate audience for each event, has 1
-/// MiB.
+/// Maximum events per frame. It keeps a full frame at 1 MiB, even if each event has its own list of
+/// subscriptions.
 const EVENTS_MAX: usize = 256;
 /// An idle stream reports its position at least this often.
 pub const STILL_HERE: std::time::Duration = std::time::Duration::from_secs(15);
@@ -94,9 +95,9 @@ enum FromNode<E> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Told<E> {
     notes: Vec<Note>,
-    /// Lists of subscriptions.
+    /// Lists of subscription ids. Each event refers to the list of the subscriptions that receive it.
     audiences: Vec<Vec<u32>>,
-    /// The events in order, each with the index of its audience.
+    /// The events in order, each with an index into `audiences`.
     events: Vec<(u32, E)>,
     /// Every subscription of the stream has received all its events up to this sequence number.
     upto: u64,
@@ -123,8 +124,8 @@ pub enum WatchEnd {
     /// from `sequence` on.
     #[error("events after {asked} are missing: the oldest that is kept is {oldest}")]
     Gap { asked: u64, oldest: u64, sequence: u64 },
-    /// The client did not consume its events, and some were dropped here. The node most likely still has
-    /// those after `position`: watch from there.
+    /// The client consumed its events too slowly, so this library dropped some. The node most likely still
+    /// has those after `position`: watch again from there.
     #[error("the program did not take its events: watch again after {position}")]
     FellBehind { position: u64 },
     /// The city refuses the subscription, or has withdrawn its permission.

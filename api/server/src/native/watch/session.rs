@@ -34,9 +34,10 @@ use crate::{
     v1::Problem,
 };
 
-/// Maximum frames of orders that were read and not processed yet. A client that sends more is not read from.
+/// Maximum request frames that were read but not processed yet. At this limit the node stops reading from the
+/// client.
 const ORDERS_WAITING: usize = 4;
-/// A frame that is not accepted within this time is no longer wanted.
+/// How long to wait for the client to accept a frame before giving up on it.
 const STALLED_MAX: Duration = Duration::from_secs(60);
 
 /// The owner of a stream, and the node that serves it.
@@ -146,8 +147,8 @@ impl Session {
     }
 
     async fn take(&mut self, orders: Orders) -> Result<(), Nonsense> {
-        // One read serves all orders. A subscription's permissions are evaluated as of now, not from what
-        // this node knew before, and "from now on" is after every previously acknowledged write.
+        // Read the state once for all requests of the frame. The read must be current, so that permissions
+        // are up to date, and "from now on" starts after every acknowledged write.
         let mut seen = None;
         for order in orders {
             match order {
@@ -263,8 +264,8 @@ impl Session {
         told
     }
 
-    /// Advances the subscriptions that have received everything before `next`. Those that are now alike merge
-    /// into one class.
+    /// Advances the subscriptions that have received everything before `next`. Those that now have the same
+    /// filter and position are merged.
     fn advance(&mut self, next: u64) {
         let is_apart = self.classes.iter().any(|class| class.next != self.classes[0].next);
         self.classes.iter_mut().for_each(|class| class.next = class.next.max(next));

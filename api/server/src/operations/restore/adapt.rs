@@ -35,7 +35,7 @@ pub(super) struct Adapter<'a> {
     pub operation: OperationId,
 }
 
-/// A copy has none of its original's host names.
+/// Returns the site settings for a restored copy, without the original's host names.
 fn copy_site(saved: &Site) -> Site {
     Site { allows_http: saved.allows_http, access: saved.access.clone(), ..Site::default() }
 }
@@ -60,7 +60,8 @@ impl Adapter<'_> {
         self.loaded.records.get(&Subject::Resource(ResourceKey { kind, id }))
     }
 
-    /// `market-files` becomes `market-old-files`, and `ledger` becomes `market-old-ledger`.
+    /// Names an object of a restored copy. In a copy of `market` named `market-old`, `market-files` becomes
+    /// `market-old-files`, and `ledger` becomes `market-old-ledger`.
     fn name_of_copy(&self, record: &SavedRecord) -> Result<Name, Problem> {
         let (old, root) = (record.name.as_str(), &self.request.object);
         let text = match &self.request.purpose {
@@ -72,12 +73,13 @@ impl Adapter<'_> {
             Purpose::Copy(_) | Purpose::Return => old.to_owned(),
             Purpose::Proof => format!("proof-{:08x}-{old}", self.operation.0.as_u128() as u32),
         };
-        // The longest names have no room for more.
+        // Fall back to the id if the new name would be too long.
         let name = Name::new(text).or_else(|_| Name::new(self.present(record.subject).id()));
         name.map_err(|error| Problem::invalid_field("as", error.to_string()))
     }
 
-    /// Refuses a copy that would use a volume or database of its original, and a proof that would use its network.
+    /// Refuses a copy that would use a volume or database of its original, and a test restore that would use
+    /// the original's network.
     fn check_separation(&self, record: &SavedRecord) -> Result<(), Problem> {
         let mut used: BTreeSet<ResourceKey> = match &record.spec {
             SavedSpec::Resource(spec) => spec.uses(),
@@ -104,7 +106,8 @@ impl Adapter<'_> {
     pub fn make_copy(&self, record: &mut SavedRecord) -> Result<(), Problem> {
         self.check_separation(record)?;
         (record.name, record.is_protected) = (self.name_of_copy(record)?, false);
-        // Load balancers and scripts select by labels.
+        // Drop the copy's labels unless a whole project is restored, because load balancers and scripts
+        // select by label and would pick up the copy.
         record.labels.retain(|_, _| self.request.is_of_project());
         let (name, subject) = (&record.name, record.subject);
         match &mut record.spec {
@@ -120,7 +123,8 @@ impl Adapter<'_> {
             SavedSpec::Resource(Spec::Volume(volume)) => {
                 volume.share.iter_mut().filter(|_| self.shares_networks()).for_each(|it| it.address = None);
                 if self.is_proof() {
-                    // A running VM outlasts the undo, and then takes its disks along.
+                    // Tie the disk to the test VM. A running VM is deleted only after the operation's undo,
+                    // and then takes its disks with it.
                     let vm = volume.vm.filter(|vm| Subject::Vm(*vm) == self.request.object.subject);
                     (volume.replicas, record.made_for) = (1, vm);
                 }
@@ -169,7 +173,8 @@ impl Adapter<'_> {
         port.options.has_exact_addresses = false;
     }
 
-    /// Only a bridged network may have the range of a LAN. Its copy gets one that RFC 2544 reserves for tests.
+    /// Gives the copy of a bridged subnet an address range that RFC 2544 reserves for tests, because only a
+    /// bridged network may use the LAN's range.
     fn unbridge(&self, subject: Subject, subnet: &mut Subnet) {
         let network = self.saved(Kind::Network, subnet.network).map(|it| &it.spec);
         if subnet.range.is_ipv4()
@@ -186,7 +191,8 @@ impl Adapter<'_> {
         }
     }
 
-    /// Where a copy could reach the databases of its original's project. A proof's networks have no router.
+    /// The addresses at which a restored copy could reach the databases of the original project. A test
+    /// restore's networks have no router.
     fn addresses_of_databases(&self) -> Vec<IpAddr> {
         let (state, mut all) = (&self.run.call.state, Vec::<IpAddr>::new());
         for resource in state.resources_and_trash_of(Kind::Database) {
@@ -203,7 +209,8 @@ impl Adapter<'_> {
         all
     }
 
-    /// Workers would repeat the original's queued jobs. A Compose file does not say which services are workers.
+    /// Disables a copy's workers, which would repeat the original's queued jobs. A Compose file does not say
+    /// which services are workers.
     fn disable_workers(&self, name: &Name, app: &mut App) {
         if !app.template.program.is_composed() {
             for worker in take(&mut app.template.program.services).into_keys() {
@@ -261,7 +268,7 @@ impl Adapter<'_> {
         }
     }
 
-    /// The changes for every new object.
+    /// Applies the changes that every newly created object needs.
     pub fn prepare(&self, record: &mut SavedRecord) -> Result<(), Problem> {
         let (state, subject, title) = (&self.run.call.state, record.subject, title(record));
         let source = self.loaded.sources.get(&subject).map(|it| &it.0.backup);
@@ -359,7 +366,7 @@ impl Adapter<'_> {
             }
             SavedSpec::Resource(spec) => self.replace_ids_in(spec),
         }
-        // OpenStack's API finds a rule by its id alone.
+        // Give the rules new ids too, because OpenStack's API finds a rule by its id alone.
         if let (SavedSpec::Resource(Spec::SecurityGroup(group)), true) =
             (&mut record.spec, record.subject != saved)
         {

@@ -37,12 +37,13 @@ use crate::{
     v1::{Problem, Time},
 };
 
-/// A treaty or a disk needs people. After this long without progress, the waiting objects fail.
+/// Objects that are still waiting fail after this long without progress. It is long because signing a treaty
+/// or adding a disk needs a person.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Delay between attempts, each of which starts restic.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-/// Attempts after this number finish their own objects before they hand over, because the number of attempts
-/// is limited.
+/// Up to this many attempts hand over to another node as soon as an object needs that. Later attempts finish
+/// their own objects first, because the number of attempts is limited.
 const EAGER_ATTEMPTS: u32 = 4;
 /// Maximum number of recorded reasons. Further failures are only named, so that the record stays small.
 const REASONS_MAX: usize = 10;
@@ -101,7 +102,7 @@ fn show_wait(run: &Run, reason: String) {
     });
 }
 
-/// The disks of a VM share one backup.
+/// Sums the data to restore. The disks of a VM share one backup, which counts once.
 fn total_bytes(state: &State, plan: &[LostObject]) -> u64 {
     let mut counted = BTreeSet::new();
     let bytes = plan.iter().filter_map(|object| match (&object.source, object.subject) {
@@ -132,7 +133,8 @@ impl Recovery<'_> {
             if let Some(node) = round.elsewhere.filter(|_| is_eager || self.postponed.is_empty()) {
                 return self.hand_over(node).await;
             }
-            // The restored services need backups, also while other objects wait.
+            // End the target's pending recovery once its repositories are listed. The restored services need
+            // new backups, even while other objects still wait.
             let pending = self.run.call.state.backups.lineage.recovery.clone();
             let is_unlisted = |key: &RepositoryKey| Some(&key.target) == pending.as_ref();
             let is_early =
@@ -235,7 +237,7 @@ impl Recovery<'_> {
         self.failed.insert(subject, why.chars().take(chars).collect());
     }
 
-    /// Never succeeds: the new epoch ends this attempt.
+    /// Hands the operation to another node. Never returns `Ok`, because the new epoch ends this attempt.
     async fn hand_over(&self, runner: NodeId) -> Result<(), Problem> {
         let (run, cluster) = (&*self.run, self.run.call.cluster());
         let value = json!(Vec::from_iter(&self.failed)).to_string();

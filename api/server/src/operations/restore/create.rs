@@ -35,12 +35,12 @@ use crate::{
 pub(super) struct Creation {
     /// The commands, excluding those that an earlier attempt has committed.
     pub commands: Vec<Command>,
-    /// A call whose state has the commands applied.
+    /// A call for dry runs, whose copy of the state has the commands applied.
     pub trial: Call,
 }
 
-/// Whether a record may be skipped: a lack of addresses, or a port that is taken, must not keep data from its
-/// owner.
+/// Whether the restore may continue if this record cannot be created. A lack of addresses, or a port in use,
+/// must not prevent restoring the data.
 fn is_optional(record: &SavedRecord) -> bool {
     match &record.spec {
         SavedSpec::Project(_) | SavedSpec::Vm { .. } => false,
@@ -81,7 +81,8 @@ fn addresses(spec: &Spec) -> Vec<String> {
 impl Creation {
     pub fn rehearse(run: &Run, selection: &Selection, loaded: &Loaded) -> Result<Self, Problem> {
         let mut creation = Self { commands: Vec::new(), trial: run.step() };
-        // An id that another project has taken is refused, and not mistaken for the work of an earlier attempt.
+        // Compare the project too, so that an id which another project has taken is refused, not mistaken for
+        // an object from an earlier attempt.
         let is_created = |subject| run.call.state.project_of(subject) == Some(selection.project);
         for record in selection.new.iter().filter(|it| !is_created(it.subject)) {
             let Err(problem) = creation.create(record, selection, loaded) else { continue };
@@ -144,7 +145,8 @@ impl Creation {
         loaded: &Loaded,
     ) -> Result<(), Problem> {
         let original = selection.original(record.subject);
-        // A disk that was never written is not in the backup, and equals its image.
+        // A disk that was never written needs no data from the backup: it is not in there, and equals its
+        // image.
         let fills = matches!((original, loaded.sources.get(&original)),
             (Subject::Resource(key), Some((source, _))) if source.backup.volumes().contains_key(&key.id));
         let (mut command, details) = self.command(record, selection)?;
@@ -226,7 +228,8 @@ impl Creation {
         Ok(id)
     }
 
-    /// References to objects that were created later: the rules of a new security group, and the new ports of an unused floating IP.
+    /// Returns the change that adds references to objects created after this one: a new security group's
+    /// rules, or an unused floating IP's new ports.
     fn late_change(&self, record: &SavedRecord, selection: &Selection) -> Option<ChangeResource> {
         let (Subject::Resource(key), SavedSpec::Resource(saved)) = (record.subject, &record.spec) else {
             return None;
@@ -251,7 +254,7 @@ impl Creation {
         (spec != present.spec).then_some(ChangeResource { id: key.id, basis: present.generation, spec })
     }
 
-    /// The addresses, host names and devices that an object has not got back.
+    /// Lists the addresses, host names and devices that the restore could not give back to an object.
     fn missing(&self, record: &SavedRecord) -> Vec<String> {
         let state = &self.trial.state;
         match (record.subject, &record.spec) {

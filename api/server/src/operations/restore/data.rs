@@ -40,9 +40,9 @@ use crate::{
 
 /// Interval at which the cursor is saved. An interruption repeats at most this much work.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
-/// Time allowed for a head to appear. It outlasts the failover of a replica's server.
+/// How long to wait for the volume's head to start. It is longer than the failover of a replica's server.
 const HEAD_WITHIN: Duration = Duration::from_secs(600);
-/// A fill fails when this many heads in a row have not advanced its cursor.
+/// Writing a backup into a volume fails after this many consecutive heads have made no progress.
 const HEADS_MAX: u32 = 5;
 
 /// A repository that is open on this node. All its backups share one process of restic.
@@ -89,7 +89,7 @@ pub fn is_temporary(problem: &Problem) -> bool {
     matches!(problem.status, 502 | 503)
 }
 
-/// The problem for an error of [`OpenBackup`].
+/// Converts an error of [`OpenBackup`] into a problem.
 pub fn unreadable(error: io::Error) -> Problem {
     let (code, remedy) = match error.kind() {
         io::ErrorKind::StorageFull => return unwritable(error),
@@ -112,7 +112,7 @@ fn unwritable(error: io::Error) -> Problem {
         .remedy("Check the disks, and repeat the restore: scpctl storage list")
 }
 
-/// Continues with a state that has all commits so far.
+/// Reloads the state, so that it includes all commits so far.
 pub async fn renew(run: &mut Run) -> Result<(), Problem> {
     let cluster = run.call.cluster();
     let read = || async { Ok(cluster.read(Consistency::Linearizable).await?) };
@@ -121,12 +121,12 @@ pub async fn renew(run: &mut Run) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Whether a volume is lost, or is being filled.
+/// Whether a volume is lost, or a backup is still being written into it.
 pub fn volume_lacks_data(state: &State, id: ResourceId) -> bool {
     state.storage.volumes.get(&id).is_some_and(|it| it.is_lost() || it.fill.is_some())
 }
 
-/// Checks that a volume of the call's state can take a backup, and that a disk has the space.
+/// Checks that the backup fits into the volume, and that a server's disk has the space for it.
 pub fn check_space(call: &Call, id: ResourceId, saved: VolumeSize) -> Result<(), Problem> {
     let name = &call.find_resource(Kind::Volume, &id.to_string(), None)?.name;
     let size_mib = call.made(call.state.spec_of::<Volume>(id))?.size_mib;
@@ -163,7 +163,7 @@ pub async fn fill_volume(
 /// Returns the amount of data before a cursor, and the data from there on.
 type ReadFrom<'a> = &'a (dyn Fn(u64) -> io::Result<(u64, Extents)> + Sync);
 
-/// Fills a new or lost volume. `source` identifies the bytes that `read` returns.
+/// Writes the data from `read` into a new or lost volume. `source` identifies that data.
 pub(super) async fn fill_from(
     run: &mut Run,
     id: ResourceId,
@@ -175,7 +175,7 @@ pub(super) async fn fill_from(
     let fill = VolumeFill { source, read, id, size, counted_before };
     let outcome = fill.complete(run).await;
     if outcome.as_ref().is_err_and(|it| !is_temporary(it)) {
-        // The end of the operation also abandons the fill.
+        // Ignore a failure here: the unfinished write is also abandoned when the operation ends.
         let _ = fill.step(run, FillStep::Abandon).await;
     }
     fill.count(run, size.data_bytes);
@@ -242,7 +242,7 @@ impl VolumeFill<'_> {
         self.step(run, FillStep::Finish { head }).await
     }
 
-    /// Returns the head's epoch and the cursor.
+    /// Waits for the volume's head. Returns its epoch, and the offset at which writing resumes.
     async fn await_head(&self, run: &mut Run) -> Result<(Epoch, u64), Problem> {
         renew(run).await?;
         let (id, deadline) = (self.id, Instant::now() + HEAD_WITHIN);
@@ -287,8 +287,8 @@ pub async fn fill_vm(
     Ok(())
 }
 
-/// Starts a lost database from a chain, and returns when its primary serves. It is recovered to `at`, or to the end of the chain
-/// if that is earlier.
+/// Restores a lost database from a full backup and its log, and returns once its primary serves. It is
+/// recovered to `at`, or to the end of the log if that is earlier.
 pub async fn fill_database(
     run: &mut Run,
     source: &Source,
@@ -296,7 +296,7 @@ pub async fn fill_database(
     at: Timestamp,
 ) -> Result<(), Problem> {
     let done_bytes = run.live.borrow().progress.done_bytes + source.entry.backup.data_bytes;
-    // The files of an earlier attempt may be on a lost runner.
+    // Start over, because the files of an earlier attempt may be on a node that is now lost.
     abandon_own(run, id).await?;
     let outcome = start_database(run, source, id, at).await;
     if outcome.is_err() {
@@ -325,7 +325,8 @@ async fn start_database(
     await_start(run, id).await
 }
 
-/// Abandons a restore of this operation, unless the database starts first.
+/// Abandons this operation's restore of the database, if one is in progress. It is no error if the database
+/// starts first.
 async fn abandon_own(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
     renew(run).await?;
     if !is_restoring(run, id) {
@@ -343,7 +344,8 @@ fn is_restoring(run: &Run, id: ResourceId) -> bool {
         && state.storage.databases.get(&id).is_some_and(|it| it.is_restoring)
 }
 
-/// Gives a lost image its file. `source` is a backup of its project, or of the city, that [has it](Source::has_image).
+/// Restores a lost image's file. `source` is a backup of the image's project, or of the city, that [contains
+/// the image](Source::has_image).
 pub async fn fill_image(run: &Run, source: &Source, id: ImageId) -> Result<(), Problem> {
     let Some(image) = run.call.state.compute.images.get(&id) else { return Ok(()) };
     run.restore_image(id, source.image(image.content.digest)?).await

@@ -51,8 +51,9 @@ pub(super) fn lacks_data(state: &State, subject: Subject) -> bool {
     }
 }
 
-/// The images, VMs, volumes and databases of an object that lack their data, in that order. So firmware precedes the disks whose
-/// return starts a VM, and databases admit clients as late as possible.
+/// Lists an object's images, VMs, volumes and databases that lack their data, in that order. This restores a
+/// VM's firmware before the disks whose return starts the VM, and lets databases accept clients as late as
+/// possible.
 pub(crate) fn lost_parts(state: &State, subject: Subject) -> Vec<Subject> {
     let Some(project) = state.project_of(subject) else { return Vec::new() };
     let parts = state.saved_settings(project).around(&[subject], |_| true).objects;
@@ -63,7 +64,8 @@ pub(crate) fn lost_parts(state: &State, subject: Subject) -> Vec<Subject> {
 }
 
 impl Fills {
-    /// `trial` has the new objects.
+    /// Finds the objects that need data from the backups. The state of `trial` already includes the objects
+    /// to be created.
     pub async fn find(
         run: &Run,
         trial: &Call,
@@ -103,7 +105,8 @@ impl Fills {
                 }
             }
         }
-        // The replicas of an earlier attempt may still reserve space.
+        // Check the total space only in the first attempt, because the replicas of an earlier attempt may
+        // still reserve space.
         if run.record().is_some_and(|it| it.attempts == 1) {
             check_total(trial, &fills)?;
         }
@@ -124,7 +127,7 @@ impl Fills {
         all.clone().min().zip(all.max())
     }
 
-    /// Returns the filled objects.
+    /// Writes the data, and returns the objects that received it.
     pub async fn execute(self, run: &mut Run) -> Result<Vec<Subject>, Problem> {
         run.expect_bytes(self.0.iter().map(|it| it.data_bytes).sum());
         for Fill { subject, destination, source, .. } in &self.0 {
@@ -153,7 +156,7 @@ impl Fills {
     }
 }
 
-/// Names the deleted services that have backups, but are not in the chosen backup of their project.
+/// Warns about deleted services that have backups, but are not in the chosen backup of their project.
 fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
     let state = &run.call.state;
     let history = state.backup_history(&request.repository());
@@ -169,7 +172,8 @@ fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
     }
 }
 
-/// The rules of a deleted project were unknown when the runner was chosen.
+/// Checks that the project's data is allowed on this node. For a deleted project, the rules were still
+/// unknown when this node was chosen as runner.
 fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
     let here = trial.made(trial.state.nodes.get(&trial.cluster().node()))?;
     let ban = feasibility::ban_of_new_image(&trial.state, selection.project, Visibility::Private, here);
@@ -178,7 +182,7 @@ fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
         .remedy("Repeat the restore with --node and a server where the data may be: scpctl node list"))
 }
 
-/// Returns `None` if the backups lack the service.
+/// Plans the restore of one service's data. Returns `None` if the backups lack the service.
 fn of_service(
     trial: &Call,
     subject: Subject,
@@ -195,7 +199,8 @@ fn of_service(
         (Subject::Resource(ResourceKey { id, .. }), Subject::Resource(saved)) => {
             let Some(size) = source.backup.volumes().remove(&saved.id) else { return Ok(None) };
             data::check_space(trial, id, size)?;
-            // A guest may have written the volume before it became a share.
+            // If the backup predates the volume's use as a share, a guest may have written its file system,
+            // so check that it may be mounted.
             if trial.state.is_share_in_use(id) && source.entry.backup.item.kind != SavedKind::Share {
                 may_mount_foreign(trial)?;
             }

@@ -23,7 +23,7 @@ use crate::{call::Call, v1::Problem};
 pub(super) struct Loaded {
     repository: Repository,
     pub records: BTreeMap<Subject, SavedRecord>,
-    /// The backup of each service, and the instant that it returns to.
+    /// The backup of each service, and the point in time to which the service is restored.
     pub sources: BTreeMap<Subject, (Source, Timestamp)>,
 }
 
@@ -45,7 +45,7 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
     while let Some(bytes) = file.try_next().await.map_err(unreadable)? {
         json.extend_from_slice(&bytes);
     }
-    // The parser's message could quote a secret.
+    // Omit the parser's message, because it could quote a secret.
     let malformed = |error: serde_json::Error| {
         invalid(format!("{SETTINGS_FILE} is invalid at column {}", error.column()))
     };
@@ -56,7 +56,8 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
     serde_json::from_slice(&json).map_err(malformed)
 }
 
-/// A resource's settings in its newest backup. Damage there must not prevent the restore of an older one.
+/// Reads a resource's settings from its newest backup. Damage in that backup must not prevent restoring an
+/// older one.
 async fn newest_spec(
     repository: &Repository,
     state: &State,
@@ -113,7 +114,8 @@ impl Loaded {
         Ok(loaded)
     }
 
-    /// A site gets the last known staff-only rule of its original, also if the backup predates that rule.
+    /// Applies the original site's last known staff-only rule to the restored site, even if the backup
+    /// predates that rule.
     async fn restrict_sites(&mut self, state: &State, request: &Request) {
         for record in self.records.values_mut() {
             let Subject::Resource(key) = record.subject else { continue };
@@ -134,7 +136,8 @@ impl Loaded {
         }
     }
 
-    /// A service gets the settings from the instant of its data. Other objects keep the first settings that were read.
+    /// Loads the settings of a restore point. A service gets the settings from the same point in time as its
+    /// data. Other objects keep the first settings that were read.
     async fn add(&mut self, state: &State, request: &Request, point: &Point) -> Result<(), Problem> {
         let (repository, mut sources) = (state.backups.repositories.get(&request.repository()), Vec::new());
         for text in &point.snapshots {

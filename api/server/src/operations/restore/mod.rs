@@ -45,12 +45,13 @@ use crate::{
     view::project_reference,
 };
 
-/// The checkpoint with [`Fills::instants`]. A later attempt does not see what an earlier one has filled.
+/// Name of the checkpoint that saves [`Fills::instants`], because a later attempt cannot see which data an
+/// earlier one has restored.
 const INSTANTS: &str = "instants";
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
-    /// Fills what is lost, and creates what was deleted.
+    /// Restores in place: writes back lost data, and recreates deleted objects.
     Return,
     Copy(Name),
     Proof,
@@ -64,16 +65,18 @@ pub(crate) struct Request {
     object: SavedObject,
     purpose: Purpose,
     point: Point,
-    /// The parts that have points of their own. The first point with a share or a database decides its instant.
+    /// The restore points of parts that are backed up separately. The first point that includes a share or a
+    /// database determines the time to which it is restored.
     services: Vec<Point>,
 }
 
-/// A restore point. Every attempt reads the same snapshots, although newer ones arrive.
+/// A restore point. It names its snapshots, so that every attempt reads the same ones even if newer ones
+/// arrive.
 #[derive(Serialize, Deserialize)]
 struct Point {
     subject: Subject,
     at: Timestamp,
-    /// The first one contains the object.
+    /// Snapshot ids. The first snapshot contains the object itself.
     snapshots: Vec<String>,
 }
 
@@ -91,7 +94,7 @@ impl Request {
         to: Option<Timestamp>,
         purpose: Purpose,
     ) -> Self {
-        // A database goes back to the instant of its application's files only if those are restored too.
+        // Restore a database to the time of its application's files only if those files are restored too.
         let keeps_files = |app: &RestorePoint<'_>| {
             let files = app.entry.backup.item.subject;
             let is_intact = state.saved_object(files).is_some() && !fill::lacks_data(state, files);

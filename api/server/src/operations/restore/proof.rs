@@ -19,10 +19,11 @@ use crate::{
     v1::Problem,
 };
 
-/// Poll interval. The search for due proofs reads the entire catalog.
+/// Interval between searches for due test restores. It is long because each search reads the entire catalog.
 const INTERVAL: Duration = Duration::from_secs(300);
 
-/// While this node leads, it starts one proof at a time. The proof acts as this server's root.
+/// Starts due test restores (proofs), one at a time, while this node is the leader. They run as this server's
+/// root.
 pub(crate) async fn start_due(server: Server) {
     loop {
         sleep(INTERVAL).await;
@@ -44,8 +45,8 @@ async fn start_next(server: &Server) -> Result<(), Problem> {
     workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await.map(drop)
 }
 
-/// Selects the next proof. No proof competes with a restore for capacity. A proof that has ended without a
-/// result, as by a cancellation, waits for a day.
+/// Selects the next test restore. None starts during a real restore, which needs the capacity. A test that
+/// ended without a result, for example by cancellation, is retried after a day.
 fn next(state: &State, now: Timestamp) -> Option<Request> {
     if state.backups.targets.is_empty() || state.operations.running.values().any(|it| it.work.recreates()) {
         return None;
@@ -71,7 +72,8 @@ pub(super) async fn record(
     if !is_last && outcome.as_ref().is_err_and(data::is_temporary) {
         return outcome;
     }
-    // The report has no fence, and a cancellation is no failure of the backup.
+    // This update fails if the operation was cancelled. The report below does not check that, and a
+    // cancellation must not be recorded as a failed backup.
     run.update(OperationUpdate::Progress(Default::default())).await?;
     let outcome = outcome.map_err(|it| match it.code == Code::NoRoom.text() {
         true => Problem { detail: format!("the city has no room for the test: {}", it.detail), ..it },
@@ -83,7 +85,8 @@ pub(super) async fn record(
     });
     let (state, cluster) = (&run.call.state, run.call.cluster());
     let mut objects = vec![request.object.subject];
-    // A failure is the application's, and raises one warning.
+    // Record a success for the application's shares and databases too, but a failure only for the
+    // application, so that it raises one warning.
     if failure.is_none() && request.object.kind == SavedKind::App {
         objects.extend(items(state, request));
     }

@@ -91,7 +91,8 @@ impl Selection {
     }
 }
 
-/// The order of creation. Ports precede databases and shares, which could take their addresses.
+/// Sort key for the order of creation. Ports come before databases and shares, which could otherwise take
+/// their addresses.
 fn rank(record: &SavedRecord) -> (u8, Option<Kind>) {
     let stage = match (record.subject, record.kind()) {
         (Subject::Project(_), _) => 0,
@@ -142,7 +143,7 @@ impl Selector<'_> {
         }
     }
 
-    /// A copy gets no public address, and a proof no router either.
+    /// Whether to restore this object. A copy gets no public address, and a test restore no router either.
     fn is_wanted(&self, record: &SavedRecord) -> bool {
         match record.kind() {
             Some(Kind::FloatingIp | Kind::Certificate | Kind::IscsiExport) => {
@@ -198,7 +199,8 @@ impl Selector<'_> {
             Subject::Vm(id) => Subject::Vm(VmId(other(id.0))),
             Subject::Resource(ResourceKey { kind, id }) => {
                 let mut bytes = other(id.0).into_bytes();
-                // A guest may mount by the serial number. A single volume may be attached beside its original.
+                // Keep the disk's serial number, because a guest may mount by it. A volume that is restored
+                // on its own gets a new one, because it may be attached next to its original.
                 if kind == Kind::Volume && old != self.request.object.subject {
                     bytes[..SERIAL_BYTES].copy_from_slice(&id.0.as_bytes()[..SERIAL_BYTES]);
                 }
@@ -206,7 +208,7 @@ impl Selector<'_> {
             }
             _ => old,
         };
-        // A VM in the trash has the ids of its parts.
+        // The old id is also taken if its VM is in the trash, which retains the ids of the VM's parts.
         let is_taken = record
             .made_for
             .map(Subject::Vm)

@@ -24,9 +24,10 @@ use crate::{
 /// Time allowed for a service to work. It covers the build of a runtime, and the file system check of a
 /// guest.
 const WORKS_WITHIN: Duration = Duration::from_secs(15 * 60);
-/// A database answers once a replica has copied it. The wait allows for this rate.
+/// The slowest replication rate that the wait allows for. A restored database answers only once a replica has
+/// copied it.
 const RESYNC_BYTES_PER_S: u64 = 1 << 20;
-/// A VM that no server has taken for this long has no room.
+/// A VM that is still unplaced after this long is assumed not to fit on any server.
 const PLACED_WITHIN: Duration = Duration::from_secs(120);
 /// Maximum number of consecutive failed starts of an application.
 const FAILURES_MAX: u32 = 3;
@@ -45,7 +46,7 @@ pub(super) async fn all(
     mut subjects: Vec<Subject>,
     data_bytes: u64,
 ) -> Result<(), Problem> {
-    // Applications follow their shares and databases.
+    // Sort, so that applications are checked after their shares and databases.
     subjects.sort();
     subjects.dedup();
     data::renew(run).await?;
@@ -110,7 +111,8 @@ async fn await_service(
     }))
 }
 
-/// Returns `None` if the service works or, outside a proof, is not meant to run.
+/// Returns why a service does not work. Returns `None` if it works or, except in a test restore, is not meant
+/// to run.
 async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obstacle> {
     let (state, cluster, is_proof) = (&*run.call.state, run.call.cluster(), *purpose == Purpose::Proof);
     if state.saved_object(subject).is_none() {
@@ -131,7 +133,7 @@ async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obst
         Subject::Resource(key) if key.kind == Kind::App => {
             let app = state.app(key.id).filter(|it| is_proof || it.spec.power == Power::Running)?;
             let found = app_obstacle(app);
-            // No router serves a proof.
+            // Skip the check through the router for a test restore, which no router serves.
             if found.is_some() || is_proof {
                 return found;
             }
@@ -166,7 +168,8 @@ async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
         .err()
         .is_none_or(|it| it.to_string().contains("Connection refused"));
     let stats = cluster.call(node, GetVmStats { vm }, QUICK).await.unwrap_or_default();
-    // Firmware can request an address too, and a boot loader can write.
+    // Require both traffic and disk writes: firmware alone can request an address, and a boot loader alone
+    // can write.
     let sign = if answers {
         "it answers on the network"
     } else if stats.net_tx_bytes > 0 && stats.disk_write_bytes > 0 {

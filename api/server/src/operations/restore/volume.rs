@@ -56,7 +56,8 @@ pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Valu
     };
     if run.call.state.fill_of(id).is_some_and(|it| it.cursor == 0) {
         check_space(&run.call, id, size)?;
-        // A folder's listing does not have the amount of data. It is counted only if a full volume would not fit.
+        // A folder's listing does not say how much data the backup has. Measure that only if a completely
+        // full volume would not fit.
         if check_space(&run.call, id, VolumeSize { data_bytes: size.size_bytes, ..size }).is_err() {
             run.say("Space is short, so the backup is first read to measure its data.".to_owned());
             let mut extents: Extents = read(0).map_err(unreadable)?.1;
@@ -102,7 +103,7 @@ fn without_zeros(bytes: ByteStream, cursor: u64, length: u64) -> Extents {
             if read != length.saturating_sub(offset).min(BLOCK_BYTES) {
                 return Err(io::Error::other(format!("it does not have the {length} bytes that were saved")));
             }
-            // The zeros of a hole arrive without any wait.
+            // Yield, because reading the zeros of a hole never waits, and would starve other tasks.
             tokio::task::yield_now().await;
             Ok((read > 0).then(|| ((offset, Bytes::from(block)), (reader, offset + read))))
         });

@@ -117,9 +117,10 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
     let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
     let within = body.project.as_deref().filter(|_| kind != SavedKind::Project);
     let projects: Vec<ProjectId> = projects(call, within)?.into_keys().collect();
-    // Any time, so that backups from after the point of a rebuild are found too.
+    // Give an explicit time, so that backups from after the point of a rebuild are found too.
     let to = Some(call.cluster().now());
-    // Broken backups are no restore points, but can be forgotten.
+    // Clear the marks of broken backups, so that the search finds them: they cannot be restored, but can be
+    // deleted.
     let mut state = State::clone(&call.state);
     for key in call.state.backups.repositories.keys() {
         state.backups.repositories.entry(key.clone()).or_default().status.broken.clear();

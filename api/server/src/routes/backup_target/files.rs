@@ -34,7 +34,7 @@ pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::Back
     let point = find_point(&call, &query)?;
     let project = point.repository.project.expect("only the repositories of projects were searched");
     call.may(Action::ResourceManage, Scope::Project(project))?;
-    // The access could be neither recorded nor checked against the project's rules.
+    // Refuse a deleted project: the access could be neither audited nor checked against the project's rules.
     if !call.state.tenancy.projects.contains_key(&project) {
         return Err(Problem::new(
             Code::WrongState,
@@ -78,7 +78,7 @@ fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<Restor
     for kind in [SavedKind::App, SavedKind::Share, SavedKind::Vm, SavedKind::Volume] {
         let query = RestoreQuery { kind, name, projects: &projects, to, from: from.as_ref() };
         match call.state.restore_point(&query) {
-            // A disk can have the name of its VM.
+            // Ignore a volume if another object has matched, because a disk can have the same name as its VM.
             _ if kind == SavedKind::Volume && !points.is_empty() => {}
             Ok(point) => points.push(point),
             Err(Unresolved::NoBackup) => {}
@@ -153,14 +153,14 @@ fn subject_of(volume: &VolumeInBackup) -> Subject {
     Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume.id })
 }
 
-/// The subjects of the access. The project stands for its deleted volumes.
+/// The subjects for which the access is audited. A deleted volume is recorded as its project.
 fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTreeSet<Subject> {
     let or_project =
         |it: Subject| if call.state.project_of(it) == Some(project) { it } else { Subject::Project(project) };
     volumes.iter().map(subject_of).map(or_project).collect()
 }
 
-/// Opens the files on a node. Prefers the repository's worker, which has restic's cache.
+/// Opens the files on a node. Prefers the node that runs the repository's backups, which has restic's cache.
 async fn open(call: &Call, request: FilesRequest) -> Result<ByteStream, Problem> {
     let (key, now) = (&request.repository, call.cluster().now());
     let worker = call.state.backup_worker(key, now);

@@ -205,7 +205,7 @@ pub(crate) async fn reveal_backup_password(call: Call, Path(name): Path<String>)
     call.may(Action::BackupManage, Scope::City)?;
     let name = find(&call, &name)?;
     let password = password(&call, &name).await?;
-    // A repeated Idempotency-Key must not bypass the audit log.
+    // Commit as a new request, so that a repeated `Idempotency-Key` cannot bypass the audit log.
     call.step().commit(command(&name, TargetChange::RevealPassword)).await?;
     call.ok(&v1::BackupPassword { password })
 }

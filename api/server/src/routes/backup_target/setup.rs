@@ -78,7 +78,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         return Err(call.unapproved(*need).await);
     }
     let mut result = v1::BackupTargetResult { test_id: id.to_string(), target: None, password: None };
-    // A lock's period follows the retention.
+    // The object lock period depends on the retention.
     let changes_lock = before.as_ref().is_some_and(|it| {
         matches!(it.access.protection, TargetProtection::Locked { .. })
             && it.settings.retention != setup.settings.retention
@@ -98,7 +98,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
     call.commit(command(&name, intent.change(setup))).await?;
     result.target = Some(shown(&call, &name)?);
     if is_new {
-        // The target exists now, and the password has a route of its own.
+        // Ignore a failure: the target exists now, and its password can be fetched by a separate route.
         result.password = password(&call, &name).await.ok();
     }
     call.ok(&result)
@@ -201,7 +201,7 @@ async fn test(
     };
     // Concurrent requests choose the same node, so that two servers do not initialize one location.
     let nodes: Vec<NodeId> = call.state.nodes_up().map(|it| it.id).collect();
-    // The same path can be another folder on each server.
+    // Test a folder on all servers together, because the same path can be a different folder on each.
     let rounds: Vec<&[NodeId]> =
         if is_folder { vec![&nodes[..]] } else { nodes.chunks(1).take(LOGINS_MAX).collect() };
     let (mut usable, mut failures) = (Vec::<(NodeId, TargetFindings)>::new(), Vec::new());

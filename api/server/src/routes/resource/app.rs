@@ -154,9 +154,10 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
     services::resize(template, body, invalid);
     change_root(&mut template.program, body, invalid);
-    // An image that release 0.3 has deployed keeps its user until the next package.
+    // An image that release 0.3 deployed keeps running as the same user until its next package.
     let is_new = template.package != old_package && look.state.level >= Level::FOURTH;
-    // Older servers cannot pull. The field has such a release refused until all are upgraded.
+    // Older servers cannot pull images. Setting `honours_image` makes the state refuse such a release until
+    // all servers are upgraded.
     let is_new = is_new || template.program.is_pulled() || template.program.is_composed();
     template.program.honours_image = template.program.runtime == Runtime::Oci && (honoured_image || is_new);
     change_serving(look.state, &mut template.program, body, invalid);
@@ -191,8 +192,8 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
 }
 
-/// Returns a runtime's default root. A city with servers of release 0.3 cannot store one, and has only that
-/// release's versions.
+/// Returns a runtime's default root file system. Returns `None` while the city has servers of release 0.3,
+/// because it cannot store a root then, and offers only that release's versions.
 fn default_root(state: &State, runtime: Runtime) -> Option<Name> {
     let recipe = state.default_recipe(Software::Language(runtime));
     recipe.filter(|_| state.level >= Level::FOURTH).map(Recipe::name)
@@ -218,7 +219,7 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
         Some(text) => {
             let Some(share) = invalid.take("persistent_share", look.find(Kind::Volume, text)) else { return };
             let inherited = body.inherited_directories.iter().cloned().collect();
-            // The state derives the access.
+            // `access` is a placeholder; the state derives the real value.
             let new =
                 Persistence { share, access: FileAccess::Local, conflicts: Conflicts::Refuse, inherited };
             template.persistence = template.persistence.take().filter(|it| it.share == share).or(Some(new));
@@ -227,18 +228,19 @@ fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppCh
     let stated =
         body.conflicts.as_deref().map(|it| Conflicts::from_word(it).ok_or("is refuse, package or keep"));
     let stated = stated.and_then(|it| invalid.take("conflicts", it));
-    // A choice holds for one package.
+    // A conflict policy applies to one package, so reset it for each new package or rollback.
     let is_due = stated.is_some() || body.package.is_some() || body.rollback.is_some();
     if let Some(persistence) = template.persistence.as_mut().filter(|_| is_due) {
         persistence.conflicts = stated.unwrap_or_default();
     }
-    // The build expands a WAR, whose files Tomcat would otherwise put outside the share.
+    // A WAR needs a build to unpack it. Otherwise Tomcat would put its files outside the share.
     let program = &mut template.program;
     program.needs_build |=
         template.persistence.is_some() && program.runtime == Runtime::Java && program.command.is_none();
 }
 
-/// A push still works during an upgrade, and `app show` then warns. The state refuses a login that cannot be enforced yet.
+/// Applies the changes to how the application is served. During a city upgrade a push still works, and
+/// `app show` then warns; the state refuses a login rule that cannot be enforced yet.
 fn change_serving(state: &State, program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
     let serving = body.serving.clone().and_then(|it| invalid.take("serving", Serving::try_from(it)));
     if state.level < Level::FOURTH && serving.as_ref().is_none_or(|it| it.login_file.is_none()) {

@@ -83,7 +83,7 @@ impl Served for BackupSchedule {
     }
 
     /// Checks the permission for a change. Backups also protect a project from its own members, so reducing
-    /// them needs the role that creates schedules.
+    /// them needs the same role as creating a schedule.
     fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
         let reach = |it: &Self| u32::from(it.keep) * u32::from(it.every.minutes());
         if after
@@ -120,13 +120,15 @@ fn volume_backups(
     }
 }
 
-/// Opens the folder first, so that every existing schedule can run. The servers' folders belong to the city.
+/// Creates a backup schedule. Opens its folder first, so that no schedule exists that cannot run. The
+/// servers' folders belong to the city, not to a project.
 pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
     call.may(Action::CityResourceManage, Scope::City)?;
-    // Anyone who chooses the folder and passphrase can read the backups.
+    // Check the project's permission too, because whoever chooses the folder and passphrase can read the
+    // backups.
     project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     let name = invalid.name("name", &body.name);
@@ -259,7 +261,8 @@ pub(crate) async fn restore_scheduled_backup(
         Workflow { lock, ..workflow::new(&call, SCHEDULE_RESTORE_KIND, Subject::Project(project), new) };
     let reference = BackupReference { schedule: key.id, backup };
     let started = workflow::perform(&mut call, work, &reference, Prefer::RespondAsync).await;
-    // The error of an operation that has failed immediately is in its record.
+    // Return the error only if no operation was recorded. One that failed immediately has the error in its
+    // record.
     if call.state.operations.get(id).is_none() {
         started?;
     }
@@ -269,9 +272,9 @@ pub(crate) async fn restore_scheduled_backup(
     )
 }
 
-/// Whether the caller may read a backup. Several projects may have backups in one folder. Those of a project
-/// that this city does not know, because it was deleted or belonged to a lost city, are for administrators,
-/// who alone may read every project's data.
+/// Whether the caller may read a backup. One folder can hold backups of several projects. If the project is
+/// unknown, because it was deleted or belonged to a lost city, only administrators may, since they alone may
+/// read every project's data.
 fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
     match call.state.tenancy.projects.contains_key(&saved.project) {
         true => Some(saved.project) == project,

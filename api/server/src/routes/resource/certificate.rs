@@ -48,7 +48,8 @@ impl Served for Certificate {
     }
 }
 
-/// Uploaded files, if the key belongs to the chain, and the chain is valid for the host now.
+/// Parses uploaded certificate files. Fails unless the key belongs to the chain, and the chain is valid for
+/// the host now.
 pub(super) async fn inspected(
     call: &Call,
     files: &v1::CertificateFiles,

@@ -274,7 +274,7 @@ impl Made for Database {
             None => None,
             Some(text) => Some(invalid.take("from", restore::source(look, engine, text, body))?),
         };
-        // A repeated request draws other random bytes than the first.
+        // If this is a retry, reuse the existing database's random values, because new ones would differ.
         let id = body.id.as_deref().and_then(|id| id.parse::<ResourceId>().ok());
         let first = id.and_then(|id| look.state.spec_of::<Self>(id));
         let (source, from) = from.unzip();
@@ -378,7 +378,7 @@ pub(crate) async fn log(
         invalid.number("bytes", query.bytes, v1::CONSOLE_LOG_BYTES_DEFAULT, 1..=v1::CONSOLE_LOG_BYTES_MAX);
     invalid.finish()?;
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
-    // The log may reveal the database's contents.
+    // Require the permission to manage the database, because the log may reveal its contents.
     call.may(Action::ResourceManage, scope(database.project))?;
     let primary = call.state.storage.databases.get(&database.id).and_then(|status| status.primary);
     let node = match query.node.as_deref() {

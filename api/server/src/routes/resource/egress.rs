@@ -47,7 +47,8 @@ pub(crate) async fn change_egress(
     let allow = allowances("allow", &body.allow, &mut invalid);
     let revoke = allowances("revoke", &body.revoke, &mut invalid);
     let before = &call.made(call.state.tenancy.projects.get(&project))?.egress;
-    // A wider rule may still let it through, so success would mislead.
+    // Refuse to revoke a rule that does not exist. A wider rule may still allow the traffic, so success would
+    // be misleading.
     for missing in revoke.difference(before) {
         let v1::EgressRule { to, protocol } = rule(missing);
         invalid.add(

@@ -79,7 +79,7 @@ fn port_of(look: &Look<'_>, vm: &str) -> Result<ResourceId, Unusable> {
     port.ok_or_else(|| "it has no port yet: it gets one at its next start".into())
 }
 
-/// The floating IP as it leads to the port and address that a request names, if it names them.
+/// Returns the floating IP, redirected to the port and fixed address that the request names, if any.
 fn at_port(
     floating: FloatingIp,
     look: &Look<'_>,

@@ -127,7 +127,7 @@ pub trait Made: Served {
     }
 }
 
-/// Finds what a request refers to: things of the same project, or of the city.
+/// Resolves the names in a request to objects of the same project, or of the city.
 pub struct Look<'a> {
     pub state: &'a State,
     pub project: Option<ProjectId>,
@@ -424,7 +424,8 @@ impl Call {
     /// Finds a resource among those that the caller may see.
     pub fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
         let (read, _) = actions(kind);
-        // Clients send their context's project with every name; what belongs to the city is in no project.
+        // Ignore the project for city-wide kinds, because clients send their context's project with every
+        // name.
         let project = project.filter(|_| !kind.about().is_of_city);
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let visible = |it: &&Resource| {
@@ -461,7 +462,7 @@ impl Call {
     }
 }
 
-/// Finds a floating IP by its address, which is what people remember of it.
+/// Finds a floating IP by its address, which is how people remember it.
 fn floating_at<'a>(state: &'a State, text: &str) -> Option<(&'a Resource, &'a FloatingIp)> {
     let address: Ipv4Addr = text.parse().ok()?;
     state.each::<FloatingIp>().find(|(_, floating)| floating.address == Some(address))

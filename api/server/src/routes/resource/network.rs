@@ -132,7 +132,8 @@ impl Served for Router {
                 } else if !router.networks.remove(&network) {
                     invalid.add(field, format!("{name} is not connected to it"));
                 }
-                // From now on, all of the network's subnets are connected, or none.
+                // Drop the per-subnet interfaces: from now on, either all of the network's subnets are
+                // connected, or none.
                 for (subnet, _) in look.state.subnets_by_id(network) {
                     router.options.interfaces.remove(&subnet);
                 }

@@ -28,7 +28,7 @@ fn everybody() -> [IpRange; 2] {
     IpFamily::BOTH.map(IpFamily::everything)
 }
 
-/// A rule for all sources becomes two rules, one for each address family.
+/// Parses security rules. A rule for all sources becomes two rules, one for each address family.
 pub(crate) fn rules(
     look: &Look<'_>,
     field: &str,

@@ -13,8 +13,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait, which is below the ten seconds after which a client retries its request.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
-/// Waits until the reverts are complete. Long ones are answered once they cannot be cancelled: a guest that is started then waits
-/// for its disks. Until then the request's time-out applies.
+/// Waits until the volumes' reverts are complete. For a slow revert, returns once it can no longer be
+/// cancelled; a guest that is started then waits for its disks. Until then, the request's timeout applies.
 pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), Problem> {
     let started = Instant::now();
     loop {
@@ -33,7 +33,8 @@ pub(crate) fn have_not_failed(state: &State, volumes: &[ResourceId]) -> Result<(
     let Some((volume, fault)) = volumes.iter().find_map(|id| fault_of(*id).map(|fault| (*id, fault))) else {
         return Ok(());
     };
-    // A failed check marks all volumes of the revert, and the state does not record which one caused it.
+    // List all failed volumes: a failed check marks every volume of the revert, and the state does not record
+    // which one caused it.
     let failed = volumes.iter().copied().filter(|id| fault_of(*id).is_some());
     let names: Vec<String> =
         failed.filter_map(|id| state.name_of(Unit::Replica(id).subject()).map(ToString::to_string)).collect();

@@ -21,8 +21,8 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// Rate limit of a treaty's requests: enough for a person using a program that shows everything, and too low
-/// to copy a city.
+/// Rate limit of a treaty's requests: enough for a person who browses everything with a client, but too low
+/// to copy a whole city.
 const QUESTIONS_A_MINUTE: u32 = 600;
 
 fn asked(question: v1::Question) -> Question {
@@ -153,11 +153,11 @@ async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<R
     Ok(ResourceKey { kind: Kind::Treaty, id })
 }
 
-/// Rejects an outdated treaty. A file stays valid after its treaty was replaced or left, so treaties are
-/// ordered by the time of their offers.
+/// Rejects an outdated treaty. A treaty file stays validly signed after the treaty was replaced or left, so
+/// the times of the offers are compared.
 fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Problem> {
-    /// Tolerated skew between the clocks of two cities. An offer from the future would outdate all that
-    /// follow it.
+    /// Tolerated skew between the clocks of two cities. It is limited because an offer dated in the future
+    /// would make all later offers look outdated.
     const AHEAD_MS_MAX: u64 = 3_600_000;
     let time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
     let offered = |treaty: &Treaty| time(&offered_at(&treaty.document)?);

@@ -49,7 +49,7 @@ impl Served for Volume {
             }
         });
         let snapshots = status.into_iter().flat_map(|it| &it.snapshots).filter(|it| !it.holders.is_empty());
-        // A flattened volume outlives its image.
+        // The image may be gone, because a flattened volume no longer needs it.
         let image = self.image.and_then(|id| state.compute.images.get(&id));
         let flattened = self.flattening == Flattening::Done || image.is_some_and(|it| it.is_in_replicas());
         let image = image.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() });
@@ -109,7 +109,8 @@ impl Served for Volume {
         Some(Spec::Volume(changed))
     }
 
-    /// A revert discards the replicas first. The state does not check this, because release 0.2 applies the same command.
+    /// Refuses a revert that would lose data by mistake, since a revert discards the replicas first. The
+    /// state machine cannot check this, because release 0.2 must apply the same command identically.
     fn is_safe_change(&self, state: &State, resource: &Resource, after: &Self) -> Result<(), Problem> {
         let image = after.image.filter(|_| after.is_reverted_from(self));
         let Some(image) = image.and_then(|id| state.compute.images.get(&id)) else { return Ok(()) };
@@ -156,8 +157,8 @@ const fn format_name(format: ReplicaFormat) -> &'static str {
     }
 }
 
-/// Checks the permission to use foreign data as a share. A server's kernel mounts it, and a crafted file
-/// system can attack a kernel.
+/// Checks the permission to use a file system from elsewhere as a share. A server's kernel mounts it, and a
+/// crafted file system can attack the kernel.
 pub(crate) fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
     call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
         problem.remedy("Ask an operator: a share's contents come from an image or a backup only with an operator's consent.")
@@ -307,7 +308,7 @@ pub(crate) async fn zero_damaged_blocks(
     call.ok(&v1::ZeroedBlocks { offsets: offsets.map_err(ClusterError::refused)? })
 }
 
-/// How a new VM's disk is kept.
+/// Parses the storage options of a new VM's disk.
 pub(crate) fn vm_disk(body: &v1::VmCreate, invalid: &mut Invalid) -> VmDisk {
     invalid.check(
         !(body.ephemeral_disk && body.disk_replicas.is_some()),

@@ -80,7 +80,7 @@ impl Export {
 
     pub(super) fn into_stream(self) -> ByteStream {
         let Self { source, files, to, .. } = self;
-        // This empty entry makes the rebuild ignore later backups of projects too.
+        // Add an empty marker file, which makes the rebuild ignore later backups of projects too.
         let limit = stream::iter(to.map(|to| tar_header(&format!("as-of-{}", to.0), 0, Timestamp(0))));
         let entries =
             stream::iter(files).flat_map(move |(file, size, at)| source.clone().tar_entry(file, size, at));

@@ -57,7 +57,8 @@ impl Import<'_> {
         .await
     }
 
-    /// The volume starts from an image. An encrypted volume copies the data, and the image is deleted.
+    /// Creates a volume from an uploaded image. An encrypted volume copies the data, after which the image is
+    /// deleted.
     pub(super) async fn volume(&self, source: &Resource<v1::Volume>) -> Result<()> {
         let client = self.client;
         let mut made = match self.progress_of(source).await? {
@@ -106,7 +107,8 @@ impl Import<'_> {
         self.finish(source.into(), &made.id).await
     }
 
-    /// Deletes the share of an earlier attempt. Nothing else fences its job, which could wake up and overwrite complete files.
+    /// Deletes the incomplete share of an earlier attempt. Nothing else stops that attempt's job, which could
+    /// resume and overwrite complete files.
     async fn discard_interrupted(&self, source: &Resource<v1::Volume>) -> Result<()> {
         let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
         if !self.host.has_created(&made.id) {
@@ -115,7 +117,7 @@ impl Import<'_> {
         if made.protected {
             self.client.set_protection(v1::Volume::PATH, &made.id, false).await?;
         }
-        // Not everybody may bypass the trash.
+        // Fall back to an ordinary deletion, because not every user may bypass the trash.
         if self.client.delete_for_good(v1::Volume::PATH, &made.id).await.is_err() {
             self.client.delete_resource::<v1::Volume>(&made.id, None).await?;
         }
@@ -141,7 +143,7 @@ impl Import<'_> {
         self.note_passwords(source);
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.host.say(format!("Importing database {name}."));
-        // Commits would wait for a replica for ever.
+        // On a single server, use one member. Otherwise commits would wait for a replica for ever.
         let is_alone = client.explain_copies::<v1::Database>(&made.id, None).await?.nodes.len() == 1;
         let first = DatabaseChange {
             members: is_alone.then_some(1),

@@ -37,7 +37,7 @@ use super::description::{self, Description, Item};
 use crate::{Error, Exit, Host, Result, problem::found};
 
 pub const LABEL: &str = "scp-import";
-/// Suffix of the label's value until the object is complete.
+/// Suffix of the import label's value while the object is still incomplete.
 pub const INCOMPLETE: &str = "-incomplete";
 /// Maximum size of the result: the part of an operation's report that its notes leave free.
 const RESULT_BYTES_MAX: usize = 40 << 10;
@@ -79,7 +79,7 @@ pub struct Imported {
 /// Supplies the export's data to the steps.
 #[async_trait]
 pub trait Files: Sync {
-    /// The id of the item's image or package, or else the file of its [job](Host::run_job).
+    /// Returns the id of the item's image or package, or else the input file for its [job](Host::run_job).
     async fn provide(&self, item: Item<'_>) -> Result<String>;
 }
 
@@ -194,8 +194,8 @@ impl<'a> Import<'a> {
         Ok(Self { request, files, host, client, source, project, mark, notes: Mutex::default() })
     }
 
-    /// Imports all objects. Ports come before databases and shares, which would take their addresses. Data
-    /// comes before what uses it.
+    /// Imports all objects. Ports come before databases and shares, which could otherwise take their
+    /// addresses. Data comes before the workloads that use it.
     async fn all(&self) -> Result<()> {
         let source = self.source;
         if self.adds_to_earlier_import().await? {
@@ -265,13 +265,15 @@ impl<'a> Import<'a> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner).push(text);
     }
 
-    /// Reports a difference that a later attempt would not find again, because it skips the complete object.
+    /// Reports a difference immediately. A later attempt would not find it again, because it skips completed
+    /// objects.
     fn warn(&self, text: String) {
         self.host.say(format!("warning: {text}"));
         self.note(text);
     }
 
-    /// Attempts a detail that this city may lack. A refusal is reported, and the import continues.
+    /// Handles the result of an optional step that this city may not support. A refusal is reported, and the
+    /// import continues.
     fn attempt<T>(&self, what: &str, answer: std::result::Result<T, impl Into<Error>>) -> Result<Option<T>> {
         match answer.map_err(Into::into) {
             Err(error)

@@ -130,8 +130,8 @@ impl Import<'_> {
         keypairs.map(|it| it.name.clone())
     }
 
-    /// Builds the request without user data: cloud-init may take the VM for a new instance, and would run it
-    /// on a disk that is in use.
+    /// Builds the request for a VM. Omits the user data, because cloud-init may take the VM for a new
+    /// instance, and run it again on a disk that already has data.
     async fn vm_request(&self, source: &v1::Vm, disks: &[&Resource<v1::Volume>]) -> Result<v1::VmCreate> {
         let (it, size) = (&source.hardware, |it: &v1::Resources| (it.vcpus, it.memory_mib));
         let cd = it.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|it| it.id == cd.id));
@@ -241,7 +241,7 @@ impl Import<'_> {
             self.request.stopped || matches!(it.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
         Ok(v1::AppChange {
             package: Some(package),
-            // A second build could install other versions.
+            // Do not build again, because a second build could install other versions.
             program: Some(v1::AppProgram { needs_build: false, build_command: None, ..it.program.clone() }),
             runtime_version: it.runtime_version.clone().or_else(|| original_version(&it.program)),
             packages: Some(it.packages.clone()).filter(|packages| !packages.is_empty()),
@@ -266,7 +266,7 @@ impl Import<'_> {
         })
     }
 
-    /// The address belongs to the other city, so the floating IP gets a new one.
+    /// Imports a floating IP. It gets a new address, because the old one belongs to the exporting city.
     async fn floating_ip(&self, source: &Resource<v1::FloatingIp>) -> Result<()> {
         let (it, client) = (&source.spec, self.client);
         let external =
@@ -315,7 +315,8 @@ impl Import<'_> {
             self.note(format!("lb {} is not imported: its network is missing", source.name));
             return Ok(());
         }
-        // Other ports of the city's routers are an operator's to give, and one of these may be taken.
+        // On the city's routers, keep the port only if tenants may choose it; an operator assigns the others.
+        // Even such a port may be taken.
         let port = it.port.filter(|port| network.is_some() || BALANCER_PORTS.contains(port));
         let mut request = v1::LoadBalancerCreate {
             protocol: it.protocol.clone(),
@@ -339,7 +340,7 @@ impl Import<'_> {
     }
 }
 
-/// An export of release 0.3 names no version.
+/// The runtime version to assume for an export of release 0.3, which names none.
 fn original_version(program: &v1::AppProgram) -> Option<String> {
     let software = scp_model::root::Software::Language(scp_model::app::Runtime::from_word(&program.runtime)?);
     Some(software.original()?.name().to_string())

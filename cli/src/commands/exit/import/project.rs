@@ -166,7 +166,7 @@ impl<'a> Import<'a> {
                 taken.push(format!("vm {}", it.name));
             }
         }
-        // Images and keypairs get their labels later, and are known by their contents.
+        // Images and keypairs get their import labels only later, so recognise them by their contents.
         for it in description::list_images(client, project).await? {
             let same = source.images.iter().find(|image| image.name.eq_ignore_ascii_case(&it.name));
             if same.is_some_and(|image| self.export.checksums[&Item::Image(image).path()] != it.digest) {

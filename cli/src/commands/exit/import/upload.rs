@@ -22,8 +22,8 @@ use crate::{
     files,
 };
 
-/// Maximum size of the request. A request and a command of the log have at most 1 MiB, and sealing enlarges
-/// the parameters.
+/// Maximum size of the request. Requests and log commands are limited to 1 MiB, and encryption enlarges the
+/// parameters.
 const REQUEST_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of files to upload. A project may have at most 100 unused files, including those of an
 /// interrupted upload.
@@ -108,7 +108,8 @@ impl Import<'_> {
         for item in disks {
             request.disks.insert(item.path(), self.provide(item).await?);
         }
-        // A file's hour starts at the end of its upload, so the first upload may take any time.
+        // Upload the largest file first. A file's one-hour lifetime starts when its upload ends, so only the
+        // first may take any time.
         others.sort_by_key(|it| Reverse(self.export.size_bytes(*it)));
         let mut first_stored_at: Option<Instant> = None;
         for item in others {

@@ -127,7 +127,7 @@ fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysi
     prepared.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
     let dump = member.dump.as_deref().map(scan).transpose()?;
     let analysis = prepared.analyse(dump.as_ref()).map_err(|error| match error.kind {
-        // Detection's own advice names flags of a push.
+        // Cut off the detection error's own advice, which names flags of `app push`.
         ErrorKind::Detection => {
             CliError::usage(error.message.split(" To choose one").next().unwrap_or_default().to_owned())
                 .remedy(
@@ -179,7 +179,7 @@ fn write_plan(
     }
     let plan = Plan::new(analysis, &absolute(&member.package)?, dump.map(absolute).transpose()?.as_deref());
     fs::create_dir_all(directory).map_err(|error| CliError::file(directory, &error))?;
-    // The files may hold the package's secrets.
+    // Create the files as private, because they may hold the package's secrets.
     let create = |name: &str, fill: &mut dyn FnMut(&mut File) -> io::Result<()>| {
         let (path, mode) = (directory.join(name), if name == "deploy.sh" { 0o700 } else { 0o600 });
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path);

@@ -163,7 +163,7 @@ pub async fn list(app: &App) -> Result<()> {
     for (treaty, answer) in treaties.iter().zip(answers) {
         let city = &treaty.name;
         match answer {
-            // The treaty names the city, not what the city calls itself.
+            // Use the city's name from the treaty, not the name that the city reports for itself.
             Ok(catalog) => entries
                 .extend(catalog.entries.into_iter().map(|it| v1::CatalogEntry { city: city.clone(), ..it })),
             Err(error) => {

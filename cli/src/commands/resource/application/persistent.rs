@@ -195,7 +195,8 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
         builder.into_inner()?.metadata()
     };
     let size_bytes = pack().map_err(|error| CliError::file(local, &error))?.len();
-    // Shares are the only mounts of these types in a sandbox, whose own disk has the root directory.
+    // Check that the target is on a share. In a sandbox, only shares are FUSE mounts, or ext file systems
+    // other than the sandbox's own disk.
     let target = quoted(&Path::new(".").join(path).to_string_lossy());
     let is_lasting = format!(
         r#"at={target}; until [ -e "$at" ]; do at=$(dirname "$at"); done
@@ -209,7 +210,8 @@ async fn put(found: &Application, local: &Path, path: &Path, existing: Existing,
         Existing::Refuse => ("-k", "|| { echo 'to replace files that exist, add --force' >&2; false; }"),
         Existing::Replace => ("", ""),
     };
-    // An image that starts as root runs as another user, who has the directory.
+    // Give the files to the directory's owner, because an image that starts as root may run its application
+    // as another user.
     let give = format!(
         r#"[ "$(id -u)" != 0 ] || find {} -user 0 -exec chown -h "$owner" {{}} +"#,
         quoted(&format!("./{name}"))

@@ -38,8 +38,8 @@ impl<'a> Pipe<'a> {
     /// Starts a task with the script. `owner` is the application's ID.
     pub async fn open(app: &'a App, client: &'a Client, owner: &'a str, script: &str) -> Result<Self> {
         let end = format!("scp-pipe-end-{}", uuid::Uuid::now_v7().simple());
-        // Unread input holds the output up, and input for a task that has ended closes the terminal. A failed script
-        // therefore discards input until its messages have been passed on.
+        // After a failure, the script discards input until its messages have been forwarded. Unread input
+        // would block the output, and input for a task that has ended would close the terminal.
         let command = format!(
             "stty raw -echo || exit; printf {READY}; ({script}) 2>/tmp/errors; status=$?; \
              printf {end}; tail -n 10 /tmp/errors; \
@@ -61,7 +61,7 @@ impl<'a> Pipe<'a> {
         };
         let attached = wait::until(app, "the application", "scpctl status", attach).await;
         if attached.is_err() {
-            // Otherwise the task would wait for a server, and then for a terminal.
+            // Cancel the task, or it would keep waiting for a server, and then for a terminal.
             let _ = client.cancel_task(owner, None, number).await;
         }
         let Console { input, output } = attached?.map_err(|task| failure(&task, &[]))?;
@@ -155,7 +155,7 @@ async fn copy_until(
     }
 }
 
-/// If the task ends early, its output says why.
+/// Sends a file to the task's input. If the task ends early, its output has the reason.
 async fn feed(app: &App, path: &Path, input: &mut ConsoleInput) -> Result<()> {
     let unreadable = |error| CliError::file(path, &error);
     let mut file = tokio::fs::File::open(path).await.map_err(unreadable)?;

@@ -13,7 +13,8 @@ use crate::{
     terminal,
 };
 
-/// Limited because the CA is stored with the application's variables.
+/// Maximum size of a registry's CA file. It is limited because the CA is stored with the application's
+/// variables.
 const CA_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, clap::Args)]
@@ -59,7 +60,8 @@ fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
     if path.contains(|c: char| c.is_ascii_uppercase()) {
         return Err("the name of an image is in lower case");
     }
-    // skopeo refuses a tag beside a digest, which decides anyway.
+    // Drop the tag if there is a digest: skopeo refuses both together, and the digest takes precedence
+    // anyway.
     let text = rest.split_once('@').map_or(text.into(), |(_, digest)| format!("{registry}/{path}@{digest}"));
     Ok(Reference { text, registry: registry.into(), name: path.rsplit('/').next().unwrap_or(path).into() })
 }

@@ -274,7 +274,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     report(&pushed, app).await
 }
 
-/// Decides by what the city supports, and prints which files will last.
+/// Settles whether the application is persistent, depending on what the city supports, and prints which files
+/// will be kept.
 fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &App) -> Plan {
     let (name, share) = (owner.name, owner.own_share());
     let mounts = plan.mounts(owner, before);
@@ -301,7 +302,8 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
     plan
 }
 
-/// Returns the application with the new release as its next one, although that may be live or have failed by now.
+/// Submits the push. Returns the application with `next_release` set to the new release, although that may be
+/// live or have failed by now.
 pub async fn submit(push: AppPush, app: &App) -> Result<Application> {
     let project = push.project.clone();
     let pushed: Pushed = workflow::perform(scp_workflow::Request::Push(push), project, app).await?;

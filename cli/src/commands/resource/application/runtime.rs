@@ -132,7 +132,8 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
 }
 
 fn show(all: &[AppRuntime]) -> String {
-    // A language's entry without a version repeats its default.
+    // Hide a language's entry without a version if its default version is listed, because it would repeat
+    // that.
     let has_versions =
         |it: &AppRuntime| all.iter().any(|other| other.default && other.name.starts_with(&it.name));
     let row = |it: &AppRuntime| {
@@ -223,7 +224,8 @@ async fn city_proxy(url: &str, app: &App) -> Option<OutboundProxy> {
     proxy.serves(url.host_str()?).then_some(proxy)
 }
 
-/// apt reads the names in lower case, and skopeo prefers those in upper case.
+/// Returns the proxy variables in both cases, because apt reads the lower-case names, and skopeo prefers the
+/// upper-case ones.
 fn proxy_variables(proxy: &OutboundProxy) -> Vec<(&'static str, String)> {
     let used =
         ["http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"].map(|name| (name, url_with_login(proxy)));

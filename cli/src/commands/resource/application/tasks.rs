@@ -145,7 +145,8 @@ async fn cron(command: &Cron, app: &App) -> Result<()> {
     app.out.data(&found.spec.cron, |jobs| table(headers, jobs.iter().map(row)))
 }
 
-/// A single argument is a script. Several are a program and its arguments.
+/// Builds a shell script from the arguments. A single argument is used as the script; several are a program
+/// and its arguments.
 fn script(words: &[String]) -> String {
     match words {
         [] => SHELL.into(),
@@ -184,7 +185,7 @@ async fn run_task(args: &Run, app: &App) -> Result<()> {
             return Err(CliError { status: Some(INTERRUPTED), ..error });
         }
     };
-    // Nothing can connect to the task's terminal again.
+    // Cancel a task whose terminal session has ended, because nothing can connect to it again.
     if terminal && !matches!(ended, Ok(Some(_))) {
         client.cancel_task(&owner.id, None, number).await?;
     }
@@ -270,7 +271,7 @@ impl Running<'_> {
             let ended = self.until(POLL, |_| false).await?;
             self.print(&mut tail).await?;
             if let Some(task) = ended {
-                // The last lines may not be written yet.
+                // Wait briefly, because the last log lines may not be written yet.
                 sleep(logs::POLL).await;
                 return self.print(&mut tail).await.map(|()| task);
             }

@@ -193,7 +193,8 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
     let blueprint = Blueprint {
         name,
         package,
-        // A second build could install other versions than those that were tried.
+        // Do not build again, because a second build could install other versions than those that were
+        // tested.
         program: v1::AppProgram { needs_build: false, build_command: None, ..it.program },
         runtime_version: it.runtime_version,
         packages: it.packages,
@@ -241,7 +242,8 @@ impl Target {
             }
             let named = stated.name.as_ref().filter(|_| is_flagged).map(ToString::to_string);
             let db_setting = if is_flagged { self.database.db_setting.clone() } else { Vec::new() };
-            // An existing database has its data under its own name.
+            // Choose the logical database's name only for a new database. An existing one has its data under
+            // its own name.
             let db_name = (named.is_none() && !is_bound).then(|| it.schema.clone());
             let database = services::database(
                 named.clone().unwrap_or_else(|| owner.database_name(engine, at == 0)),
@@ -283,7 +285,7 @@ impl Target {
         let package = push::upload(blueprint.package.path(), &about, app).await?;
         let mounts = mounts(&owner, blueprint.shared, before);
         let shares = mounts.iter().map(|it| it.share.clone()).chain(persistent_share.clone()).collect();
-        // Compression leaves about a quarter of a package's size.
+        // Estimate the unpacked size: a package compresses to about a quarter.
         let needed = || persistent_share_mib(&blueprint.program, 4 * package.size_bytes, 0);
         let share_size_mib = self.share_size.or_else(|| persistent_share.is_some().then(needed));
         let mut cron = blueprint.cron;

@@ -25,7 +25,8 @@ pub async fn run(login: DatabaseLogin, listen: Option<u16>, arguments: &[String]
             Engine::Postgres => target.run(target.postgres("psql").args(arguments)),
             Engine::MariaDb => {
                 let mut client = target.mariadb("mariadb");
-                // The client takes a UTF-8 locale for utf8mb3, which lacks emoji.
+                // Request utf8mb4 explicitly, because the client maps a UTF-8 locale to utf8mb3, which lacks
+                // emoji.
                 client.args(is_utf8_locale().then_some("--default-character-set=utf8mb4"));
                 target.run(client.arg(&target.login.database).args(arguments))
             }

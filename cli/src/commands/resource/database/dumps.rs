@@ -64,7 +64,7 @@ pub fn open(path: &Path) -> Result<(Dump, Option<NamedTempFile>)> {
     Ok((Dump { file: files::reference(&file), name: path.display().to_string(), ..Dump::default() }, spooled))
 }
 
-/// Takes the password from where the engine's client would. It stays absent if only that client can find it.
+/// Reads the password from where the engine's client would. It stays `None` if only that client can find it.
 async fn with_password(name: &str, request: DatabaseLogin, app: &App) -> Result<(DatabaseLogin, Login)> {
     let login = Login::new(&request, &super::find(name, app).await?);
     let is_postgres = login.engine == Engine::Postgres;
@@ -85,7 +85,8 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
     let into = DatabaseLogin { database: args.database.clone(), ..DatabaseLogin::default() };
     let ((into, login), (dump, _spooled)) = (with_password(&args.name, into, app).await?, open(&args.file)?);
     let dump = Dump { only: args.only.clone(), edited: args.edited, ..dump };
-    // An import on this machine must not run beside an operation either. The server checks that before the password.
+    // Check for a running operation on this database, which also rules out a local import. The server checks
+    // that before the password, so an empty one will do.
     let trial = DumpImport {
         into: DatabaseLogin { password: Some(String::new()), ..into.clone() },
         dump: Dump::default(),

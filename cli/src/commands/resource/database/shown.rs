@@ -164,7 +164,8 @@ fn row(activity: &DatabaseActivity, member: Option<&DatabaseMember>) -> [String;
     if let Some(message) = &activity.message {
         return [node, message.clone(), String::new(), String::new(), waiting, kills];
     }
-    // The engine does not count the time for which a replica is disconnected.
+    // Also use the state's lag, because the engine's figure omits the time for which a replica is
+    // disconnected.
     let lag_ms = member.map(|it| it.lag_s * 1000).filter(|ms| *ms > 0);
     let behind = activity.behind_ms.max(lag_ms).map(|ms| format!("{:.1} s", ms as f64 / 1000.0));
     [

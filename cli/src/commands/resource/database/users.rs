@@ -73,7 +73,7 @@ pub async fn run(command: &UserCommand, app: &App) -> Result<()> {
     let client = app.client().await?;
     let database = client.change_resource::<Database>(name, app.within(name).as_deref(), &order).await?;
     let told = Created { url: url(&database, user, &password), password, database };
-    // Print before any waiting, which may fail.
+    // Print the password before any waiting, which may fail.
     app.out.data(&told, |it| {
         fields([("user", user.clone()), ("url", it.url.clone()), ("password", it.password.clone())])
     })?;

@@ -12,7 +12,7 @@ use crate::{Digest, ProjectId, Timestamp};
 /// The first line of an export. A tar of the repositories `recovery` and `city` follows, each with its config last.
 pub const EXPORT_HEADER: &str = "scp-backup-repositories 1\n";
 
-/// Its text is the repository's path in the target.
+/// A repository's name. Its text form is the repository's path in the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepositoryName {
     Recovery,
@@ -83,7 +83,7 @@ impl FileKind {
     }
 }
 
-/// Its text is the file's path in the target, in restic's default layout.
+/// A file of a repository. Its text form is its path in the target, in restic's default layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryFile {
     pub repository: RepositoryName,
@@ -135,11 +135,11 @@ pub enum View {
 pub struct FileEntry {
     pub name: Digest,
     pub size: u64,
-    /// By the storage's clock.
+    /// Time by the storage's clock.
     pub stored_at: Timestamp,
 }
 
-/// At most [`CHUNK_BYTES`](super::CHUNK_BYTES) of a file.
+/// A part of a file, of at most [`CHUNK_BYTES`](super::CHUNK_BYTES).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilePart {
     pub file: RepositoryFile,
@@ -151,7 +151,7 @@ pub struct FilePart {
 pub enum RepositoryRequest {
     /// Sets how long a deleted file stays. A shorter period applies only to files that arrive later.
     SetLockPeriod { seconds: u64 },
-    /// A page of files, sorted by name.
+    /// Lists one page of files, sorted by name.
     List { repository: RepositoryName, kind: FileKind, view: View, after: Option<Digest> },
     /// Returns at most [`CHUNK_BYTES`](super::CHUNK_BYTES).
     Read { file: RepositoryFile, view: View, offset: u64, length: u64 },
@@ -159,14 +159,15 @@ pub enum RepositoryRequest {
     Stage(FilePart),
     /// Adds the last part, then verifies, syncs and publishes the file. An intact file of that name stays as it is.
     Commit(FilePart),
-    /// Removes a lock, or hides any other file.
+    /// Deletes a restic lock file. Any other file is only hidden.
     Delete(RepositoryFile),
     /// Makes all hidden files current again.
     Revive(RepositoryName),
 }
 
 impl RepositoryRequest {
-    /// The repository that receives data. restic's locks contain none, and a restore writes them too.
+    /// The repository to which the request adds data, if any. Writing a restic lock does not count, because
+    /// locks contain no data and restores write them too.
     pub fn adds_to(&self) -> Option<RepositoryName> {
         match self {
             Self::Stage(part) | Self::Commit(part) => {

@@ -18,9 +18,9 @@ use crate::{
     tool::Context,
 };
 
-/// With more new files than this, a directory of the package gets one line for all of them.
+/// If a directory of the package has more new files than this, they are summarized in one line.
 const ADDED_LINES_MAX: usize = 100;
-/// Deep enough to tell `/var/lib/app` from `/var/log/app`.
+/// Grouping depth, enough to distinguish `/var/lib/app` from `/var/log/app`.
 const GROUP_DEPTH: usize = 3;
 
 pub(super) fn list(tree: &Path) -> io::Result<Vec<FileChange>> {
@@ -54,7 +54,8 @@ pub(super) fn list(tree: &Path) -> io::Result<Vec<FileChange>> {
     Ok(changes)
 }
 
-/// The files in the upper directory of an image's root, which users know as `shown`, grouped by their first directories.
+/// Lists the files written to an image's root (the overlay's upper directory), grouped by their leading
+/// directories. `shown` is the path that users see.
 pub(super) fn written_to_root(
     tree: &Path,
     id: &Path,
@@ -74,7 +75,7 @@ pub(super) fn written_to_root(
             Ok(found) if found.is_dir() => {
                 pending.extend(names(&upper.join(&path))?.iter().map(|name| path.join(name)));
             }
-            // Other types mark deleted files.
+            // Skip other file types: they are whiteouts, which mark deleted files.
             Ok(found) if found.is_file() || found.is_symlink() => {
                 let group: PathBuf = path.iter().take(GROUP_DEPTH).collect();
                 let slash = if group == path { "" } else { "/" };
@@ -92,7 +93,7 @@ pub(super) fn written_to_root(
     Ok(groups.into_iter().map(change).collect())
 }
 
-/// The entries of `dir`, which users know as `shown`.
+/// Lists the new entries of `dir`. `shown` is the path that users see.
 fn added(dir: &Path, shown: &Path, is_new: impl Fn(&Path) -> bool) -> io::Result<Vec<FileChange>> {
     let mut changes = Vec::new();
     for name in names(dir)?.into_iter().filter(|name| name != PYTHON_CACHE && is_new(&shown.join(name))) {
@@ -108,7 +109,7 @@ fn added(dir: &Path, shown: &Path, is_new: impl Fn(&Path) -> bool) -> io::Result
     Ok(vec![FileChange { path, change: ChangeKind::Added, files, size_bytes }])
 }
 
-/// The application runs meanwhile, so a directory may have vanished.
+/// Lists a directory. The application is running, so the directory may have vanished.
 fn names(dir: &Path) -> io::Result<Vec<std::ffi::OsString>> {
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),

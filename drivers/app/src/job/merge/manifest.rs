@@ -17,7 +17,8 @@ use crate::tool::Context;
 
 /// The version of the files in `merge/`.
 const FORMAT: u32 = 1;
-/// Enough for the largest build. A client of the share could replace the file with a larger one.
+/// Maximum size of the manifest, which is enough for the largest build. A client of the share could replace
+/// the file with a larger one.
 const JSON_BYTES_MAX: u64 = 256 << 20;
 
 /// A path that need not be UTF-8. It is stored as text, with one character for each byte.
@@ -70,7 +71,8 @@ impl Entry {
         read().context(path.display())
     }
 
-    /// Installers change modes freely, so a mode alone is no change by the application.
+    /// Compares contents and ignores modes. Installers change modes freely, so a mode alone is not a change
+    /// by the application.
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::File { sha256: own, .. }, Self::File { sha256: other, .. }) => own == other,
@@ -102,22 +104,23 @@ pub(super) enum Original {
     Kept,
     /// The application had deleted the file.
     Deleted,
-    /// Relative to the directory of all persistent files.
+    /// Path of the saved file, relative to the directory of all persistent files.
     Saved(StoredPath),
 }
 
-/// What the persistent files were merged with.
+/// Records the release that the persistent files were merged with.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Manifest {
     format: u32,
-    /// The digest of the package. None: a merge has started and not finished.
+    /// The digest of the package, or `None` if a merge has started and not finished.
     pub(super) code: Option<String>,
-    /// The digest of the package before that one. A merge back to it undoes `resolved`.
+    /// The digest of the previous package. Merging back to that package undoes `resolved`.
     pub(super) previous: Option<String>,
     pub(super) resolved: BTreeMap<StoredPath, Original>,
-    /// What the platform may have put at each path. There are several versions only during a merge.
+    /// The versions that the platform may have put at each path. There are several only during a merge.
     pub(super) versions: BTreeMap<StoredPath, Vec<Entry>>,
-    /// Paths where a package has made the same change as the application, each with the version before both.
+    /// Paths that a package and the application changed in the same way, each with its version from before
+    /// the change.
     #[serde(default, skip_serializing_if = "Files::is_empty")]
     pub(super) adopted: Files,
 }
@@ -136,12 +139,12 @@ impl Manifest {
         self.versions.get(path).map_or(&[Entry::Absent], Vec::as_slice)
     }
 
-    /// Whether the platform may have put this at the path.
+    /// Whether `found` is a version that the platform may have written at `path`.
     pub(super) fn knows(&self, path: &StoredPath, found: &Entry) -> bool {
         self.versions_of(path).iter().any(|it| it.has_content_of(found))
     }
 
-    /// From now on each path may have the old or the new version.
+    /// Starts a merge. From now on each path may have the old or the new version.
     pub(super) fn start_merge(&mut self, code: &str, package: &Files) {
         if let Some(merged) = self.code.take().filter(|_| self.previous.as_deref() != Some(code)) {
             (self.previous, self.resolved) = (Some(merged), BTreeMap::new());
@@ -151,7 +154,7 @@ impl Manifest {
         }
         for (path, versions) in &mut self.versions {
             let new = package.get(path).unwrap_or(&Entry::Absent);
-            // A replacement by another kind of file has a moment in between.
+            // When a file is replaced by one of another type, the path is briefly absent.
             let is_replaced = versions.iter().any(|old| discriminant(old) != discriminant(new));
             for version in std::iter::once(new).chain(is_replaced.then_some(&Entry::Absent)) {
                 if !versions.contains(version) {
@@ -172,7 +175,7 @@ impl Manifest {
     }
 }
 
-/// None if the file does not exist.
+/// Returns `None` if the file does not exist.
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -180,7 +183,7 @@ pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T
     }
 }
 
-/// Atomic and durable.
+/// Writes the file atomically and durably.
 pub(super) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let mut writer = BufWriter::new(File::create(&temporary)?);

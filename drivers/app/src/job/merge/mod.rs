@@ -45,7 +45,7 @@ use crate::{
     tree::{Tree, remove_any, through},
 };
 
-/// The directories in [`DIRECTORY`].
+/// Names of the subdirectories of [`DIRECTORY`].
 const APP: &str = "app";
 const HOME: &str = "home";
 pub(crate) const PATHS: &str = "paths";
@@ -56,10 +56,11 @@ const MANIFEST: &str = "merge/manifest.json";
 const MERGED: &str = "merge/merged.json";
 /// Files that are being copied, named by their position in the package's list.
 const STAGING: &str = "merge/staging";
-/// The same once all of them are durable, in a directory that is named after the package.
+/// Holds the staged files once all of them are durable, in a directory named after the package.
 const STAGED: &str = "merge/staged";
 const FILE_LIST: &str = "files.json";
-/// An instance's last message has little space, and its log has the rest.
+/// Maximum number of conflicts named in an instance's last message, which has little space. The log lists the
+/// rest.
 const CONFLICTS_NAMED_MAX: usize = 5;
 
 /// Runs a [`Merge`] in its `chroot`.
@@ -81,7 +82,7 @@ pub(crate) enum Operation {
     Merge(Release),
     /// Returns what the application has written.
     ListChanges,
-    /// The same for the root of one image, without these absolute paths.
+    /// Returns what was written to the root of one image, omitting these absolute paths.
     ListRoot { id: String, omitted: Vec<PathBuf> },
 }
 
@@ -103,7 +104,7 @@ pub(crate) struct Report {
 }
 
 impl MergeJob {
-    /// Returns JSON.
+    /// Runs the job and returns its result as JSON.
     pub(super) fn run(&self) -> io::Result<String> {
         let tree = Tree::without_links(&self.share, Some(self.owner))?.make_dirs(DIRECTORY)?;
         for (from, name, flags) in [
@@ -115,7 +116,8 @@ impl MergeJob {
             mount_bind(from, &at)?;
             mount_remount(&at, MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV | flags, "")?;
         }
-        // Installers make directories read-only.
+        // Keep the capabilities, because the merge must write to directories that installers have made
+        // read-only.
         set_keep_capabilities(true)?;
         confine(&self.scratch, self.owner)?;
         let kept = CapabilitySet::DAC_OVERRIDE;
@@ -205,7 +207,8 @@ impl Merge<'_> {
         Path::new("conflicts").join(&self.release.label).join(&path.0)
     }
 
-    /// The next release may be staged while the live one merges back after a failure.
+    /// Takes the merge lock, because the next release may be staged while the live one merges back after a
+    /// failure.
     fn lock(&self) -> io::Result<File> {
         for dir in [Path::new(APP), &Path::new(HOME).join(SESSIONS), Path::new("merge")] {
             fs::create_dir_all(self.tree.join(dir))?;
@@ -243,7 +246,8 @@ impl Merge<'_> {
             let mut copy = self.staged().join(index.to_string());
             if copy.symlink_metadata().is_err() {
                 copy = staging.join(index.to_string());
-                // A full share must stay usable for the live release.
+                // If the copy fails, delete the staged files, so that the live release is not left with a
+                // full share.
                 let copied = self.copy(path, entry, &copy).inspect_err(|_| drop(remove_any(&staging)));
                 copied.context(path.0.display())?;
             }
@@ -259,7 +263,7 @@ impl Merge<'_> {
         }
         let from = self.package.join(&path.0);
         fs::copy(&from, to)?;
-        // Browsers and compilers would keep their cached version of a file whose time has not changed.
+        // The modification time must change, or browsers and compilers would keep using their cached version.
         let old = fs::symlink_metadata(self.tree.join(APP).join(&path.0)).and_then(|it| it.modified()).ok();
         let new = fs::metadata(from)?.modified()?;
         File::open(to)?.set_modified(if old >= Some(new) { SystemTime::now() } else { new })
@@ -321,7 +325,7 @@ impl Merge<'_> {
             }
             (Action::Restore, _) => return remove_any(&at),
             (Action::Displace, _) if step.found != Entry::Absent => move_with_journals(&at, &saved)?,
-            // A task of the old release may have written it since the plan was made.
+            // Check again: a task of the old release may have written the file since the plan was made.
             (Action::Replace, _) if ![&step.found, &Entry::Absent].contains(&&Entry::read(&at)?) => {
                 move_with_journals(&at, &saved)?;
             }
@@ -347,7 +351,8 @@ fn move_to(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// A database that is separated from its journals loses rows, and another one that gets them is damaged.
+/// Moves a file together with its SQLite journals. A database without its journals loses rows, and a database
+/// with another's journals is corrupted.
 fn move_with_journals(from: &Path, to: &Path) -> io::Result<()> {
     move_to(from, to)?;
     journals(from).iter().zip(journals(to)).try_for_each(|(from, to)| ignore_missing(fs::rename(from, to)))

@@ -29,14 +29,14 @@ pub(super) enum Action {
     Displace,
     /// A conflict: saves the package's version.
     Keep,
-    /// Puts the application's version back, which the last merge has displaced.
+    /// Restores the application's version, which the last merge replaced.
     Restore,
 }
 
 pub(super) struct Step {
     pub(super) path: StoredPath,
     pub(super) action: Action,
-    /// What is there now.
+    /// The entry that is currently at the path.
     pub(super) found: Entry,
 }
 
@@ -53,18 +53,20 @@ pub(super) struct Planner<'a> {
     pub(super) manifest: &'a Manifest,
     pub(super) package: &'a Files,
     pub(super) conflicts: Conflicts,
-    /// The package is the one that the last merge has replaced.
+    /// Whether this merge returns to the package that the last merge replaced.
     pub(super) is_undo: bool,
 }
 
-/// What happens below a path that is no directory now, or will be none. No path is resolved through it.
+/// How to treat the entries below a path that is not a directory, now or after the merge. No path is resolved
+/// through it.
 enum Below {
     Skip,
     /// The directory is new, so it gets all of the package's files.
     Fill,
 }
 
-/// The files in which SQLite keeps committed rows, or the undoing of uncommitted ones, beside a database.
+/// Returns the paths of an SQLite database's journal files, which hold committed rows or the undo data for
+/// uncommitted rows.
 pub(super) fn journals(database: &Path) -> [PathBuf; 3] {
     ["-wal", "-journal", "-shm"].map(|suffix| {
         let mut name = database.as_os_str().to_owned();
@@ -140,7 +142,7 @@ impl Planner<'_> {
         }
     }
 
-    /// For a path that the package has changed, or a directory above one.
+    /// Decides the action for a path that the package has changed, or for a directory above one.
     fn decide(&self, path: &StoredPath, found: &Entry) -> io::Result<Option<Action>> {
         let wanted = self.wanted(path);
         let is_untouched = || match found {

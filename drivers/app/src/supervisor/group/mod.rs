@@ -46,14 +46,15 @@ use crate::{
     tool::Context,
 };
 
-/// While a service starts or stops.
+/// Poll interval while a service starts or stops.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// After so long, services are stopped without regard to their order.
+/// After this time, the remaining services are stopped regardless of their order.
 const ORDERED_STOP: Duration = Duration::from_secs(12);
-/// Children that remain are killed.
+/// Time limit for stopping, after which the remaining children are killed.
 pub(crate) const STOP_WITHIN: Duration =
     Duration::from_secs(ORDERED_STOP.as_secs() + STOP_GRACE_S_MAX as u64 + 3);
-/// A child whose heartbeat stands still for so many of this process's seconds is hung.
+/// A child counts as hung if its heartbeat does not change for this many seconds, counted only while this
+/// process runs.
 const SILENT_S_MAX: u32 = 60;
 
 struct Group<'a> {
@@ -99,7 +100,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>
 }
 
 impl Group<'_> {
-    /// Returns when all services have stopped, with the failure of a new release.
+    /// Runs the services until all have stopped. Returns the failure, if a new release failed.
     async fn run(&self, syncer: &Syncer, terminate: &mut unix::Signal) -> Option<InstanceRun> {
         let control = async {
             let ended = tokio::select! {
@@ -145,7 +146,7 @@ impl Group<'_> {
                 replace(&paths.service_facts(), &serde_json::to_vec(&current.1)?)?;
                 self.instance.report(&current.0)
             };
-            // If /run is full, the last state stands.
+            // If /run is full, the previously reported state remains.
             if reported.as_ref() != Some(&current) && write().is_ok() {
                 reported = Some(current);
             }
@@ -195,13 +196,13 @@ impl Group<'_> {
     /// Returns the child's last state.
     async fn run_once(&self, name: &Name, spec: &Spec) -> io::Result<Option<InstanceRun>> {
         let paths = spec.paths();
-        // Nothing may be mounted below a directory that is deleted.
+        // Unmount first, because nothing may be mounted below a directory that is deleted.
         filesystem::release(&paths).await?;
         ignore_missing(fs::remove_dir_all(&paths.run))?;
         make_dir(&paths.run)?;
         make_private_dir(&paths.data)?;
         replace(&paths.spec(), &serde_json::to_vec(spec)?)?;
-        // Not the configured program, which may have been upgraded.
+        // Run the current executable, because the file at the configured path may have been upgraded.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(&spec.config.program).arg(COMMAND).arg(paths.spec()).kill_on_drop(true);
         let (mut child, state, heartbeat) = (command.spawn()?, paths.state(), paths.heartbeat());
@@ -233,7 +234,7 @@ impl Group<'_> {
             }
             let is_due = elapsed >= ORDERED_STOP || self.roster.borrow().may_stop(name);
             if let Some(pid) = unsignalled.take_if(|_| is_due) {
-                // It may have ended since.
+                // Ignore the error: the process may already have exited.
                 let _ = kill_process(pid, Signal::TERM);
             }
         }

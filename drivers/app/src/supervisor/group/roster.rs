@@ -21,11 +21,13 @@ use crate::supervisor::{
     web::{BACKOFF, STABLE_AFTER},
 };
 
-/// A new release fails after so many crashes of one service in a row. Many services exit until their database accepts them.
+/// A new release fails after this many consecutive crashes of one service. Many services exit until their
+/// database accepts them.
 const CRASHES_MAX: u32 = 7;
-/// After so many, a service counts as broken until it has run for [`STABLE_AFTER`].
+/// After this many crashes, a service counts as broken until it has run for [`STABLE_AFTER`].
 const CRASH_LOOP: u32 = 3;
-/// A service that has crashed is ready only after running for so long. A live release waits as long for its other services.
+/// A service that has crashed is ready only after running for this long. A live release waits equally long
+/// for its other services.
 const SETTLED_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct Roster {
@@ -39,14 +41,14 @@ pub(super) struct Roster {
 
 struct Member {
     service: Service,
-    /// Another service awaits its completion.
+    /// Whether another service waits for this service to complete.
     is_one_shot: bool,
     phase: Phase,
     since: Instant,
-    /// Its process has been started at least once.
+    /// The service's process has been started at least once.
     has_run: bool,
     restarts: u32,
-    /// In a row.
+    /// Number of consecutive crashes.
     crashes: u32,
     last_failure: String,
 }
@@ -75,7 +77,8 @@ impl Member {
         }
     }
 
-    /// A predicate. It stays the same during a crash loop, because each change is a report to the leader.
+    /// Describes the service's problem, as the predicate of a sentence. It stays the same during a crash
+    /// loop, because each change is a report to the leader.
     fn trouble(&self) -> Option<String> {
         let what = match self.phase {
             Phase::Waiting | Phase::Completed => return None,
@@ -141,13 +144,14 @@ impl Roster {
         true
     }
 
-    /// Takes the state of a service's supervisor, which has none before the process starts.
+    /// Records the state of a service's supervisor, which has none before the process starts.
     pub(super) fn observe(&mut self, name: &Name, run: InstanceRun, now: Instant) {
         let member = self.member(name);
         match run {
             InstanceRun::Succeeded | InstanceRun::Failed { .. } => return,
             InstanceRun::Starting => {}
-            // A migration often has the image, and therefore the health check, of a web server.
+            // Ignore the health of a one-shot service: a migration often uses a web server's image, and so
+            // inherits its health check.
             InstanceRun::Unhealthy(why) if !member.is_one_shot => {
                 member.last_failure = why;
                 member.enter(Phase::Unhealthy, now);
@@ -162,9 +166,11 @@ impl Roster {
         }
     }
 
-    /// Takes the last state of a supervisor that has ended. Returns the pause before the service's restart, if it has one.
+    /// Records the last state of a supervisor that has exited. Returns the delay before the service's
+    /// restart, if it is restarted.
     pub(super) fn end(&mut self, name: &Name, last: Option<InstanceRun>, now: Instant) -> Option<Duration> {
-        // After a failover the database may be late, and nobody is there to start a service again.
+        // Keep restarting during recovery: after a failover the database may come up late, and no operator is
+        // there to restart the service.
         let is_recovering = self.is_live && !self.has_started;
         let (is_proven, is_routed) = (self.is_live || self.has_started, self.routed.as_ref() == Some(name));
         let member = self.member(name);
@@ -179,7 +185,7 @@ impl Roster {
             Some(InstanceRun::Failed { why, .. }) => (why, policy != RestartPolicy::Never || is_recovering),
             _ => ("its supervisor has ended".to_owned(), true),
         };
-        // Some workers exit regularly, to be restarted.
+        // Some workers exit regularly and expect a restart, so a clean exit after settling is not a crash.
         member.crashes = if is_success && member.is_settled(now) { 0 } else { member.crashes + 1 };
         member.last_failure = why;
         let phase = match restarts {
@@ -191,7 +197,8 @@ impl Roster {
         restarts.then(|| BACKOFF.pause(member.crashes.saturating_sub(1)))
     }
 
-    /// The routed service stops first, because its last requests need the others. Those stop after their dependants.
+    /// Whether a service may stop now. The service that receives the router's requests stops first, because
+    /// its last requests need the other services. Those stop after their dependants.
     pub(super) fn may_stop(&self, name: &Name) -> bool {
         let is_routed = |name: &Name| self.routed.as_ref() == Some(name);
         let is_needed = self.members.iter().any(|(other, it)| {
@@ -233,7 +240,7 @@ impl Roster {
         match trouble.or(unready.filter(|_| !self.has_started)) {
             _ if !self.has_served => InstanceRun::Starting,
             Some(why) => InstanceRun::Degraded(why),
-            // The load only decides about further instances.
+            // The load is used only for scaling, so report it as normal.
             None => InstanceRun::Healthy(Load::Normal),
         }
     }

@@ -13,7 +13,8 @@ const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_s
 static PLAIN_USE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"^\s*use(?:\s*`([^`]+)`|\s+([^\s;`]+))[\s;]*$"));
 
-/// Replaces a command that would leave the bound database or user by one that has the same reply.
+/// Replaces a command that would switch away from the bound database or user with a harmless command that has
+/// the same reply.
 pub(super) fn redirect(schema: &Name, command: &mut u8, body: &mut Vec<u8>) {
     let selected = match *command {
         USE => Some(&body[..]),

@@ -37,9 +37,9 @@ const WITHOUT_END_PACKETS: u64 = 1 << 24;
 const PROGRESS: u64 = 1 << 29 | 1 << 32;
 const MANY_COMMANDS: u64 = 1 << 33;
 const CACHED_COLUMNS: u64 = 1 << 36;
-/// Each would give packets another form. Clients do without them.
+/// Capabilities withheld from clients, which do without them. Each would change the packet format.
 const WITHHELD: u64 = TLS | WITHOUT_END_PACKETS | PROGRESS | MANY_COMMANDS | CACHED_COLUMNS;
-/// Where their bytes are: in a greeting from its id on, and in the client's answer.
+/// Offsets of the capability bytes: in a greeting, counted from its id, and in the client's response.
 const IN_GREETING: [usize; 8] = [13, 14, 18, 19, 27, 28, 29, 30];
 const IN_ANSWER: [usize; 8] = [0, 1, 2, 3, 28, 29, 30, 31];
 
@@ -53,7 +53,7 @@ fn set_capabilities(bytes: &mut [u8], places: [usize; 8], on: u64, off: u64) {
 }
 
 struct Greeting {
-    /// Where in its packet the id is.
+    /// Offset of the id in the greeting packet.
     at: usize,
     id: u32,
     challenge: Vec<u8>,
@@ -70,7 +70,7 @@ impl Greeting {
     }
 }
 
-/// The client's answer to it.
+/// The client's response to the server's greeting.
 struct Hello<'a> {
     head: [u8; 32],
     user: &'a [u8],
@@ -95,7 +95,7 @@ impl<'a> Hello<'a> {
     }
 }
 
-/// What it takes to log in again.
+/// The data needed to log in again.
 #[cfg_attr(fuzzing, derive(Default))]
 pub(super) struct Login {
     /// Capabilities, largest packet, character set.
@@ -108,7 +108,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     let Ends { client, engine, .. } = ends;
     let mut packet = next(engine).await?;
     let greeting = Greeting::parse(&packet).inspect_err(|_| client.output.put_slice(&packet))?;
-    // The engine's own id would name another session after a move. Ours are far above those.
+    // Give the client our own connection id, because after a move the engine's id would name another session.
+    // Our ids are far above the engine's.
     let (id, certificate) = (rand::random_range(1_u32 << 30..1 << 31), route.certificate());
     let alias = route.alias(id.into());
     alias.point_to(greeting.id.into());
@@ -165,7 +166,7 @@ async fn next(wire: &mut Wire) -> io::Result<BytesMut> {
     wire.next(Session::size, LOGIN_BYTES).await
 }
 
-/// The digest of the password, if the proof fits the verifier.
+/// Returns the password's digest if the client's proof matches the verifier.
 fn check(verifier: &str, challenge: &[u8], proof: &[u8]) -> Option<Vec<u8>> {
     let twice = HEXUPPER.decode(verifier.strip_prefix('*')?.as_bytes()).ok()?;
     let digest = xor(proof, &Sha1::digest([challenge, &twice].concat()));
@@ -177,7 +178,7 @@ impl Login {
         xor(&self.digest, &Sha1::digest([challenge, &Sha1::digest(&self.digest)].concat()))
     }
 
-    /// Gives the packet that accepts or refuses it.
+    /// Logs in to the engine, and returns the packet that accepts or rejects the login.
     async fn at_engine(
         &self,
         engine: &mut Wire,
@@ -201,20 +202,20 @@ impl Login {
             if bytes_at(&packet, 4)? != [END] {
                 return Ok(packet);
             }
-            // It tries a user's second password.
+            // The engine is trying the user's second password.
             let challenge: [u8; 20] = bytes_at(zero_ended(&packet[5..])?.1, 0)?;
             put(&mut engine.output, packet[3].wrapping_add(1), &[&self.proof(&challenge)]);
         }
     }
 
-    /// On a new connection, whose id it gives.
+    /// Logs in again on a new connection, and returns that connection's id.
     pub(super) async fn again(&self, engine: &mut Wire, database: &str) -> io::Result<u32> {
         let greeting = Greeting::parse(&next(engine).await?)?;
         let outcome = self.at_engine(engine, &greeting, database.as_bytes()).await?;
         if outcome[4] == OK { Ok(greeting.id) } else { Err(refused(&outcome)) }
     }
 
-    /// The protocol's only option: 0 allows several statements in a request.
+    /// Records the protocol's only option, for which 0 allows several statements per request.
     pub(super) fn set_option(&mut self, option: &[u8]) {
         let on = if option == [0, 0] { MANY_STATEMENTS } else { 0 };
         set_capabilities(&mut self.head, IN_ANSWER, on, MANY_STATEMENTS);

@@ -30,7 +30,8 @@ use crate::route::{Alias, Route};
 
 /// A packet of this length is continued in the next one.
 const FULL: usize = 0xff_ffff;
-/// More commands without a reply than the buffers of a connection hold, and more statements than the engine allows.
+/// Limit on open commands and statements. It exceeds the unanswered commands that a connection's buffers
+/// hold, and the statements that the engine allows.
 const OPEN_MAX: usize = 1 << 18;
 const STATEMENTS_MAX: usize = 1 << 15;
 
@@ -51,25 +52,25 @@ const FETCH: u8 = 0x1c;
 const RESET_SESSION: u8 = 0x1f;
 const EXECUTE_MANY: u8 = 0xfa;
 
-/// What cannot move, and the engine does not tell of.
+/// Statements that create state which cannot move and which the engine does not report.
 static PINS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
         r"\b(get_lock|nextval|lastval|(next|previous)\s+value\s+for)\b|\bconnection_id\s*\(",
         r"|(^|;|\*/)\s*set\s[^;]*\b(timestamp|insert_id|rand_seed.)\s*:?="
     ))
 });
-/// What is meant for the next statement.
+/// Statements whose effect is meant for the next statement.
 static LOOKS_AHEAD: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bsql_calc_found_rows\b"));
-/// What is meant for the next transaction.
+/// Statements whose effect is meant for the next transaction.
 static SETS_TRANSACTION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\bset\s+(transaction\s|@@tx_)"));
-/// What asks about the statement before.
+/// Statements that query the previous statement's result.
 static LOOKS_BACK: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
         r"^[^;]*\b(found_rows|row_count)\s*\(|\blastval\s*\(|\bprevious\s+value\s+for\b",
         r"|^\s*(show\s+(count\S*\s+)?(warnings|errors)|get\s+diagnostics)|@@(session\.)?(warning|error)_count"
     ))
 });
-/// After this, the text of a statement that was prepared earlier may mean something else.
+/// Statements after which the text of an earlier prepared statement may mean something else.
 static CHANGES_MEANING: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(^|[;\n]|\*/)\s*use\b|\bsql_mode\s*:?=|\bset\s+(names|charset|character)"));
 static KILLS: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*(?:/\*.*\*/\s*)?kill\b.*\s(\d{10})[\s;]*$"));
@@ -78,23 +79,23 @@ pub(super) struct Session {
     login: Login,
     /// The connection's id as the client knows it.
     alias: Alias,
-    /// The database that stands for every one that the client selects.
+    /// The database that is used regardless of which one the client selects.
     bound_schema: Option<Name>,
     replies: Replies,
     statements: Statements,
     memory: Arc<Semaphore>,
     saved: Saved,
-    /// The client's last packet was full.
+    /// Whether the client's last packet had the maximum length, so the next packet continues it.
     is_continued: bool,
     is_pinned: bool,
-    /// It has logged in again, at the engine: its packets pass unread.
+    /// The client has logged in again directly at the engine, so its packets pass unread.
     is_opaque: bool,
     looks_ahead: bool,
-    /// The last statement that the engine ran was ours.
+    /// The last statement that the engine ran was the proxy's own.
     was_interrupted: bool,
 }
 
-/// A session as after a login, whose proofs a fuzzer cannot guess.
+/// Creates a logged-in session, because a fuzzer cannot guess the login's proofs.
 #[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
     Session::new(Login::default(), route.alias(1), route)
@@ -118,7 +119,7 @@ impl Session {
         }
     }
 
-    /// Takes note of a command, and puts the engine's ids in the place of the client's.
+    /// Records a command, and replaces the client's IDs with the engine's.
     fn command(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<()> {
         if self.replies.open() > OPEN_MAX || self.statements.count() > STATEMENTS_MAX {
             return Err(io::Error::other("it has more open than any engine would take"));
@@ -168,7 +169,8 @@ impl Session {
         Ok(())
     }
 
-    /// Drivers cancel a statement by `KILL QUERY` with the id of their greeting.
+    /// Replaces the ID in a `KILL QUERY`, by which drivers cancel a statement using the ID from their
+    /// greeting.
     fn aim_kill(&self, text: &mut [u8]) {
         let Some(id) = KILLS.captures(text).and_then(|found| found.get(1)) else { return };
         let (place, id) = (id.range(), String::from_utf8_lossy(id.as_bytes()).parse().unwrap_or(0));
@@ -176,7 +178,8 @@ impl Session {
     }
 }
 
-/// Of a very long statement we have not seen the end.
+/// Whether a statement keeps the session from moving to another member. A very long statement counts as such,
+/// because the proxy has not seen its end.
 fn is_pinning(text: &[u8]) -> bool {
     text.len() + 5 >= HEAD_BYTES || PINS.is_match(text)
 }

@@ -9,21 +9,21 @@ use crate::session::{
 };
 
 pub(super) const OK: u8 = 0x00;
-/// As a value, NULL.
+/// First byte of a reply that requests a file from the client. In place of a value, the same byte means NULL.
 const WANTS_FILE: u8 = 0xfb;
 pub(super) const END: u8 = 0xfe;
 pub(super) const ERROR: u8 = 0xff;
 
-/// Bits of the status.
+/// Bits of the server status.
 const IN_TRANSACTION: u16 = 0x01;
 const MORE_RESULTS: u16 = 0x08;
 const HAS_CURSOR: u16 = 0x40;
 
-/// What is to come.
+/// The reply that is expected next.
 pub(super) enum Reply {
     /// An outcome, or the number of columns.
     Result,
-    /// The same where a cursor was asked for: rows may wait to be fetched.
+    /// The reply when a cursor was requested: rows may wait to be fetched.
     Cursor,
     Columns {
         may_be_cursor: bool,
@@ -31,12 +31,12 @@ pub(super) enum Reply {
     Rows,
     /// The id of the statement with this text.
     Prepared(Text),
-    /// Of its parameters, or of its columns.
+    /// Definitions of a statement's parameters or columns.
     Definitions,
     Text,
 }
 
-/// What a packet was.
+/// The classification of a packet.
 pub(super) enum Seen {
     Prepared(Prepared),
     Row,
@@ -55,9 +55,9 @@ pub(super) struct Replies {
     expected: VecDeque<Reply>,
     is_continued: bool,
     status: u16,
-    /// The client's packets are a file, up to an empty one.
+    /// The client is sending a file, which ends with an empty packet.
     pub(super) awaits_file: bool,
-    /// Something was set for the next transaction.
+    /// Whether the client has set an option for its next transaction.
     pub(super) awaits_transaction: bool,
 }
 
@@ -80,7 +80,7 @@ impl Replies {
             return Ok(Seen::Other);
         }
         let (payload, [first]) = (&packet[4..], bytes_at(packet, 4)?);
-        // A row begins with the same byte only when it is huge.
+        // Check the length too, because a huge row can begin with the same byte as an end packet.
         let is_end = first == END && payload.len() < 9;
         match self.expected.pop_front() {
             _ if first == ERROR => return Ok(Seen::Error),
@@ -145,22 +145,23 @@ fn number(bytes: &[u8]) -> io::Result<(usize, &[u8])> {
     Ok((digits.iter().rfold(0, |sum, digit| sum << 8 | usize::from(*digit)), rest))
 }
 
-/// Splits off a text that has its length before it. NULL is empty.
+/// Splits off a length-prefixed string. NULL is returned as empty.
 pub(super) fn counted(bytes: &[u8]) -> io::Result<(&[u8], &[u8])> {
     let (length, rest) = number(bytes)?;
     rest.split_at_checked(length).ok_or_else(malformed)
 }
 
-/// By its code alone: its text may quote a tenant's data, and operators read the proxy's log.
+/// Reports the error by its code alone: its text may quote a tenant's data, and operators read the proxy's
+/// log.
 pub(super) fn refused(packet: &[u8]) -> io::Error {
     let code = bytes_at(packet, 5).map_or(0, u16::from_le_bytes);
     io::Error::other(format!("MariaDB answers with error {code}"))
 }
 
-/// The reply to a command of our own.
+/// The reply to one of the proxy's own commands.
 #[derive(Default)]
 pub(super) struct Answer {
-    /// The first column of each.
+    /// The first column of each row.
     pub(super) rows: Vec<String>,
     pub(super) statement: u32,
 }

@@ -10,13 +10,15 @@ use super::{
 };
 use crate::session::{malformed, wire::Wire};
 
-/// More than 0 when something cannot move. The counters include what stored programs did.
+/// SQL expression that is greater than 0 when the session cannot be moved. The counters include what stored
+/// programs did.
 const OBSTACLES: &str = "@@in_transaction
     + (SELECT COUNT(*) FROM information_schema.USER_VARIABLES WHERE VARIABLE_VALUE IS NOT NULL)
     + (SELECT COUNT(*) FROM information_schema.SESSION_STATUS WHERE VARIABLE_VALUE <> '0' AND VARIABLE_NAME IN
         ('COM_CREATE_TEMPORARY_TABLE', 'COM_LOCK_TABLES', 'COM_PREPARE_SQL', 'COM_HA_OPEN'))";
 
-/// By name, so that a character set is set before its collation. Left out: what follows from the member or the database.
+/// Selects the settings by name, so that a character set is set before its collation. Those that follow from
+/// the member or the database are left out.
 const SETTINGS: &str = "FROM information_schema.SYSTEM_VARIABLES
     WHERE VARIABLE_SCOPE = 'SESSION' AND READ_ONLY = 'NO' AND VARIABLE_NAME NOT IN
         ('SERVER_ID', 'GTID_DOMAIN_ID', 'ENFORCE_STORAGE_ENGINE', 'CHARACTER_SET_DATABASE', 'COLLATION_DATABASE')
@@ -30,7 +32,7 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// None: something cannot move.
+    /// Returns `None` if some of the session's state cannot move.
     pub(super) async fn read(engine: &mut Wire) -> io::Result<Option<Self>> {
         if select(engine, OBSTACLES, "").await? != ["0"] {
             return Ok(None);
@@ -44,7 +46,8 @@ impl Saved {
                 .map_err(io::Error::other)?,
             settings: settings(engine).await?,
         };
-        // There is no other way to count the locks that stored programs took.
+        // Release the locks to count them, because there is no other way to see the locks that stored
+        // programs took.
         match select(engine, "RELEASE_ALL_LOCKS()", "").await? == ["0"] {
             true => Ok(Some(saved)),
             false => Err(io::Error::other("it held a named lock")),
@@ -61,7 +64,7 @@ impl Saved {
     }
 }
 
-/// As `NAME:TYPE:VALUE`.
+/// The session's settings, each as `NAME:TYPE:VALUE`.
 async fn settings(engine: &mut Wire) -> io::Result<Vec<String>> {
     select(engine, "CONCAT_WS(':', VARIABLE_NAME, VARIABLE_TYPE, SESSION_VALUE)", SETTINGS).await
 }
@@ -76,7 +79,7 @@ fn assignment(setting: &str) -> Option<String> {
     Some(format!(", @@SESSION.{name} = {value}"))
 }
 
-/// Whatever character set and limit the client has chosen for its own results.
+/// Selects values regardless of the character set and limit that the client has chosen for its own results.
 async fn select(engine: &mut Wire, value: &str, from: &str) -> io::Result<Vec<String>> {
     let statement = format!("SELECT CAST({value} AS BINARY) AS v {from} LIMIT 10000");
     Ok(ask(engine, &[&[QUERY], statement.as_bytes()], Reply::Result).await?.rows)

@@ -13,7 +13,8 @@ use crate::session::{bytes_at, malformed, wire::Wire};
 /// Stands for the statement that was prepared last, for clients that do not wait for its id.
 const LAST: u32 = u32::MAX;
 
-/// Of a statement. None is kept when its database has used up its memory in the proxy: the statement cannot move then.
+/// The text of a prepared statement. It is dropped if the database has used up its memory in the proxy; the
+/// statement then cannot move to another member.
 #[derive(Clone, Default)]
 pub(super) struct Text(Option<Arc<(Vec<u8>, OwnedSemaphorePermit)>>);
 
@@ -32,10 +33,10 @@ pub(super) struct Statements {
 
 struct Statement {
     prepared: Prepared,
-    /// Of its values. Clients send them once, and again when they change.
+    /// Parameter types. Clients send them once, and again when they change.
     types: Vec<u8>,
     engine_lacks_types: bool,
-    /// It has a cursor, or a part of its values.
+    /// The statement has an open cursor, or has received part of its parameter values.
     is_open: bool,
     is_pinned: bool,
 }
@@ -47,7 +48,7 @@ impl Statements {
         self.last_text.clone()
     }
 
-    /// Gives the id for the client.
+    /// Adds a statement, and returns the ID by which the client knows it.
     pub(super) fn add(&mut self, prepared: Prepared) -> u32 {
         loop {
             self.last_id = self.last_id % (LAST >> 1) + 1;
@@ -66,7 +67,7 @@ impl Statements {
         self.last_id
     }
 
-    /// Those that there are cannot be prepared again.
+    /// Marks the existing statements as impossible to prepare again.
     pub(super) fn pin(&mut self) {
         self.by_id.values_mut().for_each(|statement| statement.is_pinned = true);
     }
@@ -79,17 +80,18 @@ impl Statements {
         !self.by_id.values().any(|it| it.is_open || it.is_pinned || it.prepared.text.0.is_none())
     }
 
-    /// Makes a command of the client one for the engine. Gives the text of the statement, if it is run.
+    /// Translates a client's command for the engine. Returns the statement's text if the command executes it.
     pub(super) fn translate(&mut self, command: u8, body: &mut Vec<u8>) -> io::Result<Option<Text>> {
         let (id, runs) = (u32::from_le_bytes(bytes_at(body, 0)?), matches!(command, EXECUTE | EXECUTE_MANY));
         match (id, command) {
-            // The engine would forget what we still keep, without a bound.
+            // Refuse this: the engine would drop statements that the proxy still keeps, so the proxy's memory
+            // would grow without bound.
             (LAST, CLOSE) => return Err(io::Error::other("a statement is closed without its id")),
             (LAST, _) => return Ok(runs.then(|| self.last_text.clone())),
             _ => {}
         }
         let statement = self.by_id.get_mut(&id);
-        // The engine knows no statement 0, and says so.
+        // Map an unknown id to 0: the engine has no statement 0, and reports the error itself.
         body[..4].copy_from_slice(&statement.as_ref().map_or(0, |it| it.prepared.id).to_le_bytes());
         let Some(statement) = statement else { return Ok(None) };
         let text = runs.then(|| statement.prepared.text.clone());
@@ -118,7 +120,8 @@ impl Statements {
 }
 
 impl Statement {
-    /// Keeps the types when a flag says that they follow, and puts them in for an engine that has not seen them.
+    /// Saves the parameter types if the command includes them, and inserts the saved types for an engine that
+    /// has not seen them.
     fn carry_types(&mut self, body: &mut Vec<u8>, flag_at: usize, flag: u8, at: usize) -> io::Result<()> {
         if self.prepared.parameters == 0 {
             return Ok(());

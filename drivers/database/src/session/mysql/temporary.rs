@@ -19,17 +19,18 @@ static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
 });
 static SUBSTITUTED: LazyLock<Regex> = LazyLock::new(|| pattern(r#"^['"`]?(memory|heap|myisam|aria)['"`]?$"#));
 
-/// Whether the server may end a string, a name or a comment elsewhere than [`TOKENS`] does, so that the rest may be data.
-/// That depends on its version, and on the session's mode and character set.
+/// Whether the server may end a string, name or comment at a different place than [`TOKENS`] does, in which
+/// case the rest may be data. That depends on the server's version, and on the session's mode and character
+/// set.
 fn is_ambiguous(before: &[u8], token: &[u8]) -> bool {
     match (before, token) {
-        // The end of `/*! */`, and a multiplication.
+        // A `/` after `*` may end a `/*! */` comment or follow a multiplication sign.
         (_, [b'/', ..]) => before.ends_with(b"*"),
-        // An escape, or a quoted name in the mode MSSQL.
+        // A backslash may or may not be an escape, and `[` starts a quoted name in MSSQL mode.
         (_, [b'\'' | b'"', .., b'\\', _] | [b'[']) => true,
         // In GBK, Big5 and Shift JIS, a backtick can be the second byte of a character.
         ([.., 0x80..=0xff], [b'`', ..]) | (_, [b'`', .., 0x80..=0xff, _]) => true,
-        // Quotes do not count in a `/*! */` for a later version.
+        // The server ignores quotes inside a `/*! */` comment that is meant for a later version.
         _ => token.windows(2).any(|pair| pair == b"*/"),
     }
 }
@@ -42,7 +43,7 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
     let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
     let (mut edited, mut copied) = (Vec::<u8>::new(), 0);
     let (mut earlier, mut previous): (&[u8], &[u8]) = (&[], &[]);
-    // The number of open parentheses; none outside the definition of a temporary table.
+    // The number of open parentheses, or `None` outside the definition of a temporary table.
     let mut depth: Option<usize> = None;
     for found in TOKENS.find_iter(text) {
         let token = found.as_bytes();

@@ -19,7 +19,7 @@ use crate::{
     tls::Certificate,
 };
 
-/// What a first message has in the place of the version.
+/// The code that a cancel request has in place of the protocol version.
 const CANCEL: u32 = 80_877_102;
 const WANTS_TLS: u32 = 80_877_103;
 const WANTS_KERBEROS: u32 = 80_877_104;
@@ -33,12 +33,12 @@ const LAST_WORD: [u8; 4] = [0, 0, 0, 12];
 
 type Parameters = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What it takes to log in again.
+/// The data needed to log in again.
 #[cfg_attr(fuzzing, derive(Default))]
 pub(super) struct Login {
-    /// All but the user.
+    /// All startup parameters except the user.
     parameters: Parameters,
-    /// Those that may have the client's password, in the order in which they are tried.
+    /// The roles that may have the client's password, in the order in which they are tried.
     roles: Vec<String>,
     client_key: Vec<u8>,
 }
@@ -66,7 +66,8 @@ pub(in crate::session) async fn log_in(ends: &mut Ends, route: &Route) -> io::Re
     if let Some(last_word) = &proven.last_word {
         put(&mut ends.client.output, b'R', &[&LAST_WORD, last_word.as_bytes()]);
     }
-    // Proxy and engine learn of a rotation at different moments. The engine may do so between two tries.
+    // Try both roles, because the proxy and the engine learn of a password rotation at different times. The
+    // engine may even learn of it between two attempts.
     let former = former_role(&user);
     let roles = if proven.place == 0 { vec![user, former] } else { vec![former.clone(), user, former] };
     let login = Login { parameters, roles, client_key: proven.client_key };
@@ -83,7 +84,8 @@ fn verifiers(route: &Route, user: &str) -> Vec<Verifier> {
     known
 }
 
-/// Up to the client's startup message. With it, the certificate that the connection is encrypted with.
+/// Handles the connection up to the client's startup message. Returns its parameters, and the certificate if
+/// the connection is encrypted.
 async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option<Certificate>)> {
     let size = |head: &[u8]| Some(u32::from_be_bytes(*head.first_chunk()?) as usize);
     let mut certificate = None;
@@ -101,7 +103,7 @@ async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option
             CANCEL => {
                 ends.engine.output.put_slice(&message[..8]);
                 ends.engine.output.put_u64(route.cancel(u64::from_be_bytes(bytes_at(&message, 8)?)));
-                // The engine answers by closing the connection, when it has done it.
+                // The engine responds by closing the connection once it has handled the request.
                 return ends.engine.next(size, 0).await.and(Err(malformed()));
             }
             version if version >> 16 == 3 => {
@@ -112,7 +114,8 @@ async fn greet(ends: &mut Ends, route: &Route) -> io::Result<(Parameters, Option
     }
 }
 
-/// A client of a later version is told that we speak 3.0, without extensions.
+/// Parses the startup parameters. A client that requests a later protocol version is told that we speak 3.0,
+/// without extensions.
 fn parameters(version: u32, mut rest: &[u8], to_client: &mut BytesMut) -> io::Result<Parameters> {
     let (mut parameters, mut extensions) = (Parameters::new(), Vec::new());
     while let (name @ [_, ..], after) = zero_ended(rest)? {
@@ -155,7 +158,8 @@ fn text(bytes: &[u8]) -> io::Result<&str> {
 }
 
 impl Login {
-    /// Gives the key that cancels statements. `said` gets what a new client is to hear: the engine's greeting, or its refusal.
+    /// Logs in to the engine, and returns the key that cancels statements. `said` receives the messages for a
+    /// new client: the engine's greeting, or its refusal.
     pub(super) async fn at_engine(
         &self,
         ends: &mut Ends,
@@ -179,7 +183,7 @@ impl Login {
         Err(refused(&refusal))
     }
 
-    /// Gives the message that accepts or refuses it.
+    /// Authenticates to the engine, and returns the message that accepts or rejects the login.
     async fn offer_key(&self, engine: &mut Wire, role: &str) -> io::Result<BytesMut> {
         let mut startup = format!("user\0{role}\0").into_bytes();
         startup.extend(
@@ -206,7 +210,8 @@ impl Login {
                         scram::prove(&self.client_key, &first, text(&message[9..])?).ok_or_else(malformed)?;
                     put(&mut engine.output, b'p', &[proof.as_bytes()]);
                 }
-                // The gate has proven whom we speak with.
+                // Do not verify the server's final message, because the gateway has already authenticated the
+                // peer.
                 (b'R', LAST_WORD) => {}
                 (b'R', ACCEPTED) | (b'E', _) => return Ok(message),
                 _ => return Err(malformed()),

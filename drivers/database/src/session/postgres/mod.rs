@@ -17,14 +17,15 @@ pub(super) use self::login::log_in;
 use super::{Ends, Protocol, bytes_at, malformed, pattern, wire::HEAD_BYTES};
 use crate::route::{Alias, Route};
 
-/// SQL that may set a setting of the application's own, such as `app.tenant`. The engine lists those nowhere, so they cannot move.
-/// It is in the syntax that the engine's patterns and ours share.
+/// Pattern for SQL that may set a custom setting, such as `app.tenant`. The engine does not list custom
+/// settings, so such a session cannot move. The syntax works in both the engine's regular expressions and
+/// ours.
 const OWN_SETTING: &str = concat!(
     r#"(^|\W)set([\s"]|session\s|/\*([^*]|\*[^/])*\*/|--[^\n]*\n)+[^\s=.,;']+\s*\.[\s"]*[^\s=,;']+\s*(=|\sto\W|/\*|--)"#,
     r"|'\s*set\s+(session\s+)?[%']",
     r#"|set_config"?\s*\(\s*([^'\s]|'[^']*(\.|'\s*\|))"#,
 );
-/// What of that lasts for its transaction only.
+/// Matches a setting that lasts only for its transaction.
 const LOCAL_SETTING: &str = r"set_config\s*\([^(),]*,[^(),]*,\s*true\s*\)";
 
 fn sets_own(text: &[u8]) -> bool {
@@ -34,7 +35,7 @@ fn sets_own(text: &[u8]) -> bool {
 }
 
 const STATE: &str = include_str!("state.sql");
-/// The name of our own statements, so that the client's unnamed one stays.
+/// The name of the proxy's own statements, which leaves the client's unnamed statement intact.
 const OURS: &[u8] = b"scp:proxy\0";
 /// A session that has more than this in settings and statements is closed.
 const SAVED_BYTES_MAX: usize = 16 << 20;
@@ -48,16 +49,17 @@ type Row = Vec<Vec<u8>>;
 
 pub(super) struct Session {
     login: Login,
-    /// By which the client cancels a statement.
+    /// The key with which the client cancels a statement.
     alias: Alias,
     traffic: Traffic,
     saved: Vec<Row>,
 }
 
-/// What the messages tell.
+/// Session state derived from the messages.
 #[derive(Default)]
 struct Traffic {
-    /// Requests that `ReadyForQuery` has not answered. The engine ignores a `Sync` during `COPY`: it may be too many, never too few.
+    /// Number of requests that `ReadyForQuery` has not answered. It may be too high, because the engine
+    /// ignores a `Sync` during `COPY`, but never too low.
     open: u64,
     lacks_sync: bool,
     is_in_transaction: bool,
@@ -86,11 +88,12 @@ impl Traffic {
         }
     }
 
-    /// Whether a message of the engine tells of a commit whose wait for a replica was cancelled.
+    /// Whether a message of the engine reports a commit whose wait for a replica was cancelled.
     fn is_unconfirmed_commit(&self, message: &[u8]) -> bool {
         let mut fields = message[5..].split(|byte| *byte == 0);
         match message[0] {
-            // The routine that raises the warning: unlike its text, no SQL can imitate it.
+            // Match the name of the routine that raises the warning, because SQL could imitate the warning's
+            // text.
             b'N' => fields.any(|field| field == b"RSyncRepWaitForLSN"),
             // With `client_min_messages = error` there is no warning. A query may have finished before the cancel arrived.
             b'C' if self.is_cancelled => {
@@ -115,7 +118,7 @@ impl Traffic {
     }
 }
 
-/// A session as after a login, whose proofs a fuzzer cannot guess.
+/// Creates a logged-in session, because a fuzzer cannot guess the login's proofs.
 #[cfg(fuzzing)]
 pub(super) fn logged_in(route: &Route) -> Session {
     Session { login: Login::default(), alias: route.alias(1), traffic: Traffic::default(), saved: Vec::new() }
@@ -129,7 +132,7 @@ impl Protocol for Session {
 
     fn request(&mut self, message: &[u8], to: &mut BytesMut) -> io::Result<()> {
         if self.traffic.open == 0 && !self.traffic.lacks_sync {
-            // It was for an earlier request.
+            // A pending cancellation was meant for an earlier request.
             self.alias.take_cancel();
         }
         self.traffic.request(message);
@@ -180,13 +183,13 @@ impl Protocol for Session {
                 }
             };
         }
-        // It may have failed the first time, too.
+        // Ignore an error in preparing the unnamed statement, because it may have failed the first time too.
         ends.engine.output.extend_from_slice(&self.traffic.unnamed);
         sync(ends).await.map(|_| self.saved = Vec::new())
     }
 }
 
-/// Numbers in a text, as a `Parse` ends.
+/// Encodes a textual list of type IDs as the end of a `Parse` message.
 fn type_ids(text: &[u8]) -> io::Result<Vec<u8>> {
     let ids: Result<Vec<u32>, _> = String::from_utf8_lossy(text).split_whitespace().map(str::parse).collect();
     let ids = ids.map_err(io::Error::other)?;
@@ -204,7 +207,7 @@ fn put(to: &mut BytesMut, kind: u8, parts: &[&[u8]]) {
     to.put_slice(&body);
 }
 
-/// A statement of our own. Texts stay bytes: they are in the session's encoding.
+/// Executes one of the proxy's own statements. Texts stay bytes, because they are in the session's encoding.
 async fn execute(ends: &mut Ends, statement: &[u8], values: &[&[u8]]) -> io::Result<Vec<Row>> {
     let mut bound = (values.len() as u16).to_be_bytes().to_vec();
     for value in values {
@@ -219,7 +222,8 @@ async fn execute(ends: &mut Ends, statement: &[u8], values: &[&[u8]]) -> io::Res
     sync(ends).await?
 }
 
-/// The rows of what was sent. The inner error is the engine's refusal, after which the connection goes on.
+/// Returns the rows of the statements sent. The inner error is the engine's rejection, after which the
+/// connection stays usable.
 async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
     put(&mut ends.engine.output, b'S', &[]);
     let (mut rows, mut refusal, mut room) = (Vec::new(), None, SAVED_BYTES_MAX);
@@ -229,7 +233,7 @@ async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
         match message[0] {
             b'D' => rows.push(row(&message)?),
             b'E' => refusal = Some(refused(&message)),
-            // A notification is the client's.
+            // Notifications are forwarded to the client.
             b'A' => ends.client.output.extend_from_slice(&message),
             b'Z' => return Ok(refusal.map_or(Ok(rows), Err)),
             _ => {}
@@ -237,7 +241,8 @@ async fn sync(ends: &mut Ends) -> io::Result<io::Result<Vec<Row>>> {
     }
 }
 
-/// By its code alone: its text may quote a tenant's data, and operators read the proxy's log.
+/// Reports the error by its code alone: its text may quote a tenant's data, and operators read the proxy's
+/// log.
 fn refused(message: &[u8]) -> io::Error {
     let code = message[5..].split(|byte| *byte == 0).find_map(|field| field.strip_prefix(b"C"));
     io::Error::other(format!("PostgreSQL answers with error {}", code.unwrap_or_default().escape_ascii()))

@@ -11,10 +11,10 @@ use sha2::{Digest as _, Sha256};
 use crate::session::xor;
 
 pub(super) const PLAIN: &str = "SCRAM-SHA-256";
-/// Bound to the server's certificate.
+/// The SCRAM mechanism that is bound to the server's certificate.
 pub(super) const BOUND: &str = "SCRAM-SHA-256-PLUS";
 
-/// What a password is checked against.
+/// A SCRAM password verifier.
 pub(super) struct Verifier {
     rounds: String,
     salt: String,
@@ -23,7 +23,7 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// `SCRAM-SHA-256$ROUNDS:SALT$STORED_KEY:SERVER_KEY`
+    /// Parses `SCRAM-SHA-256$ROUNDS:SALT$STORED_KEY:SERVER_KEY`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let [PLAIN, rounds, salt, stored, server] = text.split(['$', ':']).collect::<Vec<_>>()[..] else {
             return None;
@@ -36,7 +36,7 @@ impl Verifier {
         })
     }
 
-    /// One that no password fits, so that a stranger does not learn which users there are.
+    /// A verifier that no password matches, so that an unauthenticated peer does not learn which users exist.
     pub(super) fn of_nobody(seed: &[u8]) -> Self {
         let salt = BASE64.encode(&Sha256::digest(seed)[..16]);
         Self { rounds: "4096".into(), salt, stored_key: Vec::new(), server_key: Vec::new() }
@@ -63,19 +63,20 @@ fn attribute<'a>(message: &'a str, name: &str) -> Option<&'a str> {
 pub(super) struct Challenge {
     client_first: String,
     pub(super) text: String,
-    /// What the client has to repeat: how it binds the login to the connection.
+    /// The channel binding data, which the client has to repeat.
     binding: Vec<u8>,
 }
 
 pub(super) struct Proven {
-    /// Which of the verifiers.
+    /// Index of the verifier that matched.
     pub(super) place: usize,
     pub(super) client_key: Vec<u8>,
-    /// None: the client was not challenged.
+    /// `None` if the client was not challenged.
     pub(super) last_word: Option<String>,
 }
 
-/// Logs in with a password. Deriving its key takes milliseconds, and a web page may log in many times, so keys are kept.
+/// Checks a plain password. Derived keys are cached, because deriving one takes milliseconds, and a web page
+/// may log in many times.
 pub(super) fn check_password(password: &str, verifiers: &[Verifier]) -> Option<Proven> {
     const KEPT_MAX: usize = 4096;
     static KEYS: Mutex<BTreeMap<[u8; 32], Vec<u8>>> = Mutex::new(BTreeMap::new());
@@ -97,7 +98,7 @@ pub(super) fn check_password(password: &str, verifiers: &[Verifier]) -> Option<P
 }
 
 impl Challenge {
-    /// `certificate`: the digest of ours, where the connection is encrypted.
+    /// `certificate` is the digest of the proxy's certificate, if the connection is encrypted.
     pub(super) fn new(
         mechanism: &str,
         first: &str,
@@ -108,7 +109,8 @@ impl Challenge {
         let (flag, bare) = first.split_once(",,")?;
         let bound_to = match (mechanism, flag, certificate) {
             (BOUND, "p=tls-server-end-point", Some(digest)) => digest,
-            // With `y` the client says that it saw no offer to bind. If we made one, somebody took it out.
+            // With `y` the client reports that the server offered no channel binding. If we did offer it, the
+            // offer was removed in transit.
             (PLAIN, "n", _) | (PLAIN, "y", None) => &[],
             _ => return None,
         };
@@ -116,7 +118,7 @@ impl Challenge {
         Some(Self { client_first: bare.into(), text, binding: [flag.as_bytes(), b",,", bound_to].concat() })
     }
 
-    /// The verifiers of one user have the same salt.
+    /// Checks the client's last message. All verifiers of one user have the same salt.
     pub(super) fn check(&self, last: &str, verifiers: &[Verifier]) -> Option<Proven> {
         let (head, proof) = last.rsplit_once(",p=")?;
         if decode(attribute(head, "c=")?)? != self.binding

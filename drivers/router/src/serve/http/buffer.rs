@@ -19,11 +19,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::response::Relayed;
 
-/// Enough for a scanned document or a photograph.
+/// Maximum buffered size of a body: enough for a scanned document or a photograph.
 pub(super) const BODY_BYTES_MAX: usize = 8 << 20;
 const TOTAL_BYTES_MAX: usize = 128 << 20;
 
-/// Of all bodies in this process.
+/// Total size of all buffered bodies in this process.
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// The buffered bytes of one body.
@@ -52,7 +52,7 @@ impl Usage {
     }
 
     pub fn store(self: &Arc<Self>, frame: Frame<Bytes>) -> Piece {
-        // A frame would retain the whole read buffer of which it is a slice.
+        // Copy the data, because a frame would keep alive the whole read buffer of which it is a slice.
         let frame = frame.map_data(|data| Bytes::copy_from_slice(&data));
         let bytes = frame.data_ref().map_or(0, Bytes::len) + 2 * size_of::<Piece>();
         self.bytes.fetch_add(bytes, Relaxed);

@@ -30,12 +30,13 @@ use crate::limits::HEADER_BYTES_MAX;
 
 const PARK_AFTER: Duration = Duration::from_millis(100);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Closing with unread bytes sends a reset, which can destroy the response before the client has read it.
+/// How long to keep reading before closing. Closing with unread bytes sends a reset, which can destroy the
+/// response before the client has read it.
 const LINGER: Duration = Duration::from_secs(2);
 pub(super) const BUFFER_BYTES_MAX: usize = 128 << 10;
 const STREAMS_MAX: u32 = 128;
 
-/// The large futures are boxed, so that a parked connection does not hold their space.
+/// Serves a connection. The large futures are boxed, so that a parked connection does not hold their memory.
 pub(super) async fn serve(client: Arc<Client>, mut stream: Box<dyn Stream>) {
     if client.scheme == Scheme::Https {
         let Some((secured, is_http2)) = Box::pin(handshake(&client, stream)).await else { return };
@@ -93,7 +94,8 @@ impl Client {
         self.busy.load(Relaxed) > 0 || self.is_writing.load(Relaxed)
     }
 
-    /// Longer than the wait for a backend, so that the client gets the error page first.
+    /// Time after which a connection counts as stalled. It is longer than the wait for a backend, so that the
+    /// client gets the error page first.
     fn stall_time(&self) -> Duration {
         let limits = &self.server.settings.limits;
         limits.response_time + limits.idle_time + WATCH_INTERVAL
@@ -118,7 +120,8 @@ async fn serve_http1(client: Arc<Client>, stream: Box<dyn Stream>) {
         header_deadline = if client.progress.load(Relaxed) == progress {
             header_deadline.or(Some(started + limits.header_time))
         } else {
-            // Old clients send an empty line after a body.
+            // Do not count white space as the start of a request, because old clients send an empty line
+            // after a body.
             (!wire.unread.trim_ascii().is_empty()).then(|| Instant::now() + limits.header_time)
         };
     }
@@ -157,7 +160,7 @@ async fn serve_until_quiet(client: &Arc<Client>, wire: Wire) -> Option<Wire> {
         }
         return None;
     }
-    // A copy, so that hyper's buffer is freed.
+    // Copy the bytes, so that hyper's buffer is freed.
     wire.unread = [&read_buf[..], &wire.unread[..]].concat().into();
     Some(wire)
 }

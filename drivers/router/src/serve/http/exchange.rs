@@ -40,11 +40,11 @@ pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize
     if let Some(record) = &mut record {
         record.set_status(response.status());
     }
-    // HTTP/2 would send it.
+    // Drop the body for HEAD, or HTTP/2 would send it.
     if is_head && let Content::Own(page) = response.body_mut() {
         *page = Full::default();
     }
-    // The client's next request goes to the new process.
+    // Close the connection, so that the client's next request goes to the new router process.
     if is_http1 && client.server.retired.is_cancelled() && !response.status().is_informational() {
         headers::set_close(response.headers_mut());
     }
@@ -91,7 +91,7 @@ async fn route(
     answered.unwrap_or_else(|failure| pages::error(failure, &host.name))
 }
 
-/// The futures that few requests need are boxed.
+/// Serves a request to a site. The futures that few requests need are boxed.
 async fn serve_site(
     client: &Arc<Client>,
     visitor: &Visitor,

@@ -23,7 +23,8 @@ use crate::serve::{
 };
 
 const BACKENDS_TRIED_MAX: usize = 8;
-/// A request that crashes its backend must not crash them all.
+/// Maximum number of backends that one request is sent to, so that a request that crashes its backend cannot
+/// crash them all.
 const BACKENDS_SENT_TO_MAX: usize = 2;
 const SERVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a request waits for a backend that restarts, and how often it tries.
@@ -34,13 +35,13 @@ pub(super) struct Forward<'a> {
     client: &'a Arc<Client>,
     host: &'a str,
     head: Parts,
-    /// None once a backend may have read from it.
+    /// `None` once a backend may have read from the body.
     body: Option<RequestBody>,
     upload: Option<Arc<Upload>>,
-    /// It may be sent twice.
+    /// The request may be sent twice.
     is_repeatable: bool,
     is_websocket: bool,
-    /// Its client has logged in on connections of its own.
+    /// Whether the client has authenticated on backend connections that only it may use.
     is_private: bool,
 }
 
@@ -93,10 +94,11 @@ impl<'a> Forward<'a> {
         let (mut tried, mut sent, mut failure) = (Vec::new(), 0, Failure::NoBackend);
         let mut held_since = None;
         while tried.len() < BACKENDS_TRIED_MAX && sent < BACKENDS_SENT_TO_MAX {
-            // Looked up each time: the failure may be due to a new configuration.
+            // Look the route up on each attempt, because the failure may be due to a new configuration.
             let table = self.client.server.table();
             let route = table.route(self.host, self.head.uri.path());
-            // The request was admitted under the rule of its first route only.
+            // Do not retry on a route with another access rule, because the request was authorized only under
+            // its first route.
             let route = route.filter(|it| {
                 it.access == record.route.access && (it.access.is_none() || it.owner == record.route.owner)
             });
@@ -142,8 +144,9 @@ impl<'a> Forward<'a> {
         Err(failure)
     }
 
-    /// A backend may close an idle connection just as a request is sent, and only a repeatable request survives that. A
-    /// private one takes that risk, as it would without the router: a new connection would lack the login.
+    /// Whether the request may use an idle connection. A backend may close one just as a request is sent,
+    /// which only a repeatable request survives. A request on a private connection takes that risk, as it
+    /// would without the router, because a new connection would lack the login.
     fn may_reuse_connection(&self) -> bool {
         (self.is_repeatable || self.is_private) && !self.is_websocket
     }
@@ -213,7 +216,8 @@ impl<'a> Forward<'a> {
     }
 }
 
-/// Returns when another backend is a better hope, which is seconds before the city declares the server dead.
+/// Waits until the backend's server seems lost and another backend is more likely to respond. That is seconds
+/// before the city declares the server dead.
 async fn until_server_is_lost(pool: &Pool, backend: &Lease) {
     while !(backend.is_server_unreachable() && pool.has_usable_backend()) {
         sleep(SERVER_POLL_INTERVAL).await;

@@ -18,12 +18,12 @@ const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 
 /// The host that a request names.
 pub(super) struct Host<'a> {
-    /// In lower case, without a port or a final dot.
+    /// The host name in lower case, without a port or a trailing dot.
     pub name: Cow<'a, str>,
     pub port: Option<&'a str>,
 }
 
-/// The `Host` for the backend. None: it is missing or ambiguous.
+/// The `Host` for the backend, or `None` if it is missing or ambiguous.
 pub(super) fn authority(head: &Parts) -> Option<HeaderValue> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     match (head.uri.authority(), hosts.next(), hosts.next()) {
@@ -55,7 +55,8 @@ pub(super) fn tokens<'a>(
     headers.get_all(name).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(',')).map(str::trim)
 }
 
-/// Other upgrades are ignored: after one to `h2c`, a client could send the backend any `X-Forwarded-For`.
+/// Whether the request is a WebSocket upgrade. Other upgrades are ignored, because after one to `h2c` a
+/// client could send the backend any `X-Forwarded-For`.
 pub(super) fn wants_websocket(head: &Parts) -> bool {
     let has = |name, token| tokens(&head.headers, &name).any(|it| it.eq_ignore_ascii_case(token));
     head.version == Version::HTTP_11
@@ -143,12 +144,12 @@ pub(super) fn prepare_response(headers: &mut HeaderMap) {
 }
 
 fn has_prefix(cookie: &[u8], prefix: &str) -> bool {
-    // Browsers return a cookie without a name as its value alone.
+    // Strip a leading `=`, because browsers send a cookie without a name back as its value alone.
     let cookie = cookie.trim_ascii();
     cookie.strip_prefix(b"=").unwrap_or(cookie).trim_ascii().starts_with(prefix.as_bytes())
 }
 
-/// From the one `Cookie` header that is left after joining.
+/// Removes cookies from the single `Cookie` header that is left after joining.
 pub(super) fn remove_cookies(headers: &mut HeaderMap, prefix: &str) {
     let Some(line) = headers.get(header::COOKIE) else { return };
     let cookies = || line.as_bytes().split(|byte| *byte == b';');
@@ -172,7 +173,8 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     str::from_utf8(value).ok()
 }
 
-/// Browsers drop a `Secure` cookie that comes over plain HTTP.
+/// Sets a cookie, which is `Secure` only over HTTPS, because browsers drop a `Secure` cookie received over
+/// plain HTTP.
 pub(super) fn set_cookie(headers: &mut HeaderMap, name: &str, value: &str, scheme: Scheme) {
     let secure = if scheme == Scheme::Https { "; Secure" } else { "" };
     if let Ok(cookie) = format!("{name}={value}; Path=/{secure}; HttpOnly; SameSite=Lax").try_into() {

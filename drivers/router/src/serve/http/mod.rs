@@ -38,11 +38,12 @@ pub(super) enum Scheme {
     Https,
 }
 
-/// Who has connected.
+/// The source of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     pub address: IpAddr,
-    /// An application that calls itself. Its address is loopback, which applications trust, so it reaches only its own hosts.
+    /// Set if an application is calling itself. Its source address is loopback, which applications trust, so
+    /// it may reach only its own hosts.
     pub app: Option<ResourceId>,
 }
 
@@ -51,15 +52,15 @@ struct Client {
     server: Arc<Server>,
     scheme: Scheme,
     ip: IpAddr,
-    /// The same as text.
+    /// The client's address as text.
     address: HeaderValue,
-    /// As in [`Origin`].
+    /// See [`Origin`].
     app: Option<ResourceId>,
-    /// Set if it speaks HTTP/2.
+    /// Set if the client speaks HTTP/2.
     recent: OnceLock<recent::Entry>,
     /// The number of [`Busy`] guards.
     busy: AtomicUsize,
-    /// Grows with each request and each piece of a body.
+    /// Counter that increases with each request and each piece of a body.
     progress: AtomicUsize,
     /// Bytes have been written and not flushed.
     is_writing: AtomicBool,

@@ -14,10 +14,10 @@ use crate::serve::{backend::Backend, pool::Pool};
 /// Schemes that are known to authenticate each request. Any other may authenticate the connection.
 const PER_REQUEST_SCHEMES: [&str; 7] =
     ["basic", "bearer", "digest", "token", "oauth", "dpop", "aws4-hmac-sha256"];
-/// For the concurrent requests of an HTTP/2 client.
+/// Maximum idle connections, enough for the concurrent requests of an HTTP/2 client.
 const IDLE_MAX: usize = 8;
 
-/// None until the client logs in; then its idle connections, the most recently used last.
+/// Backend connections reserved for one client, the most recently used last. `None` until the client logs in.
 #[derive(Default)]
 pub(super) struct PrivateConnections(Mutex<Option<Vec<Idle>>>);
 

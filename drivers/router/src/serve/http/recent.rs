@@ -20,11 +20,11 @@ pub(in crate::serve) struct RecentConnections {
 #[derive(Default)]
 struct Uses {
     count: u64,
-    /// By the number of each connection's last use, from 1.
+    /// Connections, keyed by the sequence number of their last use, starting at 1.
     last: BTreeMap<u64, Arc<Notify>>,
 }
 
-/// One connection's place among them.
+/// One connection's entry in the list of recent uses.
 pub(super) struct Entry {
     recent: Arc<RecentConnections>,
     last_use: AtomicU64,
@@ -44,7 +44,7 @@ impl Entry {
         entry
     }
 
-    /// Makes it the most recent one, also if it was evicted while it had a request.
+    /// Marks the connection as the most recently used, even if it was evicted while it had a request.
     pub fn note_use(&self) {
         let mut uses = lock(&self.recent.uses);
         uses.count += 1;

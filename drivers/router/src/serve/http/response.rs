@@ -26,24 +26,24 @@ use crate::serve::{
     table::Route,
 };
 
-/// As nginx logs a request that its client abandoned.
+/// The status that nginx logs for a request that its client abandoned.
 const ABANDONED: u16 = 499;
 const LOGGED_PATH_CHARS_MAX: usize = 1024;
-/// A shorter response fits the buffers of the sockets, and is spared the task that reads ahead.
+/// Responses up to this size fit the sockets' buffers, and need no read-ahead task.
 const UNBUFFERED_BYTES_MAX: usize = 32 << 10;
 
 pub(super) struct Record {
     client: Arc<Client>,
-    /// The visitor's.
+    /// The visitor's address.
     address: HeaderValue,
     pub route: Arc<Route>,
     method: Method,
     uri: Uri,
     started: Instant,
-    /// With the time that it took.
+    /// The response status, and the time that it took.
     status: Option<(StatusCode, Duration)>,
     bytes: usize,
-    /// The last one that was tried.
+    /// The last backend that was tried.
     pub backend: Option<Arc<Backend>>,
     pub user: Option<String>,
     /// Completes when a staff-only site no longer admits the request.
@@ -121,7 +121,7 @@ pub(super) struct Relayed {
 /// A connection that becomes idle if the body is read to its end.
 pub(super) struct Reusable {
     pub connection: Connection,
-    /// The only client that may use it. None: any.
+    /// The only client that may use the connection, or `None` for any client.
     pub owner: Option<Arc<Client>>,
 }
 
@@ -141,7 +141,7 @@ pub(super) struct ResponseBody {
     pub content: Content,
     pub record: Option<Record>,
     pub busy: Busy,
-    /// Of a request beside others on its connection.
+    /// Held by a request that runs concurrently with others on its connection.
     pub _permit: Option<Permit>,
 }
 

@@ -31,13 +31,16 @@ use super::{
 };
 use crate::serve::{Server, backend::Backend};
 
-/// For each backend and thread.
+/// Maximum idle connections per backend and thread.
 const IDLE_MAX: usize = 128;
-/// Short: an idle connection may hold one of the backend's few processes.
+/// Idle timeout of a backend connection. It is short because an idle connection may occupy one of the
+/// backend's few processes.
 const IDLE_TIME: Duration = Duration::from_secs(4);
-/// Long: a busy Apache accepts a connection well before one of its processes is free for the handshake.
+/// Timeout of the TLS handshake. It is long because a busy Apache accepts a connection well before one of its
+/// processes is free.
 const TLS_TIMEOUT: Duration = Duration::from_secs(30);
-/// For the backend to close first. The side that does keeps the port reserved for a minute, and the router has only so many.
+/// Time allowed for the backend to close first. The side that closes first keeps the port reserved for a
+/// minute, and the router has only so many.
 const CLOSE_WAIT: Duration = Duration::from_millis(500);
 
 pub(in crate::serve) struct Connection {
@@ -45,7 +48,7 @@ pub(in crate::serve) struct Connection {
     pub has_tls: bool,
 }
 
-/// The most recently used is last. Each is reused only on the thread that drives it.
+/// Idle connections, with the most recently used last. Each is reused only on the thread that drives it.
 #[derive(Default)]
 pub(in crate::serve) struct IdleConnections(Mutex<Vec<(Instant, ThreadId, Connection)>>);
 
@@ -91,7 +94,7 @@ pub(in crate::serve) async fn handshake(
     may_upgrade: bool,
 ) -> io::Result<SendRequest<RequestBody>> {
     if has_tls {
-        // By address, so without SNI: requests for any of the pool's hosts share the connection.
+        // Connect by address, and so without SNI: requests for any of the pool's hosts share the connection.
         let secure = server.connector.connect(backend.address.ip().into(), stream);
         let secured = backend.while_member(async { timeout(TLS_TIMEOUT, secure).await? }).await;
         stream = Box::new(secured.inspect_err(|error| backend.fail(error))?);
@@ -115,7 +118,7 @@ pub(in crate::serve) async fn handshake(
     Ok(sender)
 }
 
-/// How far a request's body has come.
+/// The progress of a request's body.
 #[derive(Default)]
 pub(super) struct Upload(Mutex<UploadState>);
 
@@ -123,7 +126,7 @@ pub(super) struct Upload(Mutex<UploadState>);
 pub(super) struct UploadState {
     frames: usize,
     pub is_in_progress: bool,
-    /// Otherwise it is the backend that does not read.
+    /// Whether the upload is waiting for the client. Otherwise the backend is not reading.
     pub awaits_client: bool,
     pub has_failed: bool,
 }
@@ -134,12 +137,12 @@ impl Upload {
     }
 }
 
-/// The default is empty.
+/// A request body; empty by default.
 #[derive(Default)]
 pub(in crate::serve) struct RequestBody(Option<Box<Streamed>>);
 
 struct Streamed {
-    /// Precedes the rest of `body`.
+    /// Buffered pieces, which precede the rest of `body`.
     buffered: VecDeque<Piece>,
     body: Incoming,
     upload: Arc<Upload>,
@@ -155,8 +158,8 @@ impl RequestBody {
         }))
     }
 
-    /// Receives the body before a backend is occupied. A body of unknown length may be a dialogue with the backend, and the backend
-    /// may want to refuse a large one, so those are streamed.
+    /// Receives the whole body before occupying a backend. A body of unknown length may be a dialogue with
+    /// the backend, and the backend may want to refuse a large body, so those are streamed instead.
     pub(super) async fn buffer(&mut self, idle_time: Duration) -> Result<(), Failure> {
         let Some(Streamed { buffered, body, busy, .. }) = self.0.as_deref_mut() else { return Ok(()) };
         let mut missing = body.size_hint().exact().filter(|it| *it <= BODY_BYTES_MAX as u64).unwrap_or(0);

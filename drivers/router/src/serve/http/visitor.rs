@@ -11,7 +11,7 @@ use super::{
 };
 
 pub(super) struct Visitor {
-    /// None: an application calls its own host, or a trusted proxy has stated no valid address.
+    /// `None` if an application calls its own host, or a trusted proxy has stated no valid address.
     pub address: Option<IpAddr>,
     /// `address`, or else that of the connection.
     pub text: HeaderValue,
@@ -23,7 +23,7 @@ pub(super) struct Visitor {
 pub(super) enum Hop {
     Direct,
     Proxy,
-    /// The proxy may have ended TLS, so a redirect to HTTPS could loop.
+    /// A proxy that did not state the scheme. It may have terminated TLS, so a redirect to HTTPS could loop.
     ProxyWithoutScheme,
 }
 
@@ -44,7 +44,8 @@ impl Visitor {
     }
 }
 
-/// The last address that is not a trusted proxy's. The client may have written all entries before it.
+/// Returns the last forwarded address that is not a trusted proxy's. Earlier entries are not trusted, because
+/// the client may have written them.
 fn forwarded_address(headers: &HeaderMap, proxies: &[IpRange]) -> Option<IpAddr> {
     let lines = headers.get_all(FORWARDED_FOR).into_iter().rev();
     let mut found = None;

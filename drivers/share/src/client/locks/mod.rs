@@ -43,7 +43,8 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// The owner and the byte of the lock that reserves a file for this node.
 const NODE: u64 = u64::MAX;
 const NODE_BYTE: u64 = 1 << 62;
-/// Two owners of a shared lock that both want it exclusively would wait for each other, and the server does not notice.
+/// Timeout for upgrading a shared lock. Two owners that both upgrade would wait for each other, and the
+/// server does not detect that.
 const UPGRADE_WAIT: Duration = Duration::from_secs(30);
 
 tokio::task_local! {
@@ -62,14 +63,15 @@ pub struct Lock {
 
 pub struct Locks {
     table: Arc<Mutex<Table>>,
-    /// When the lease was last renewed. None: this node has no locks.
+    /// When the lease was last renewed; `None` if this node has no locks.
     renewed: Arc<std::sync::Mutex<Option<Instant>>>,
     losses: Arc<AtomicU64>,
     unlocked: Notify,
     used: Notify,
 }
 
-/// Exclusive use of the table. Work on it is [`detached`], because a call that is abandoned would leave its outcome unknown.
+/// Exclusive access to the lock table. Work on it is [`detached`], because an abandoned call would leave its
+/// outcome unknown.
 struct Turn(OwnedMutexGuard<Table>, Arc<std::sync::Mutex<Option<Instant>>>);
 
 impl Drop for Turn {
@@ -134,13 +136,14 @@ impl Locks {
         }
     }
 
-    /// Returns the number of bytes written. None: the file is not locked.
+    /// Writes to a locked file. Returns the number of bytes written, or `None` if the file is not locked.
     pub async fn write(&self, inode: u64, offset: u64, bytes: &[u8]) -> Result<Option<u32>> {
         let (mut turn, bytes) = (self.turn().await, bytes.to_vec());
         detached(async move { turn.0.write(inode, offset, &bytes).await }).await.map_err(errno)
     }
 
-    /// Returns whether it was granted, and whether the file has just been reserved for this node.
+    /// Tries to take a lock. Returns whether it was granted, and whether the file has just been reserved for
+    /// this node.
     async fn try_lock(&self, file: nfs_fh3, lock: Lock, kind: Kind, reserves: bool) -> Result<(bool, bool)> {
         let mut turn = self.turn().await;
         let attempt = async move {
@@ -156,27 +159,28 @@ impl Locks {
 }
 
 impl Share {
-    /// Fails with `EAGAIN` if another owner's lock is in the way.
+    /// Takes a lock. Fails with `EAGAIN` if it conflicts with another owner's lock.
     pub async fn try_lock(&self, lock: Lock, kind: Kind) -> Result<()> {
         self.flush(lock.inode).await;
         let is_wal_index = self.inodes().note_lock(lock.inode);
         let reserves = is_wal_index && lock.range.last < NODE_BYTE;
         let (is_granted, is_reserved) =
             self.locks.try_lock(self.handle(lock.inode).await?, lock, kind, reserves).await?;
-        // Another node may have changed the log and the database until now.
+        // Drop cached content, because until now another node may have changed the file, or an SQLite
+        // database and its log.
         let stale = match is_reserved {
             true => self.inodes().locked_or_written(),
             false => is_granted.then_some(lock.inode).into_iter().collect(),
         };
         self.cache.drop_content(stale).await;
-        // An exclusive lock may have become a shared one.
+        // Wake the waiters, because an exclusive lock may have been downgraded to a shared one.
         if is_granted && kind == Kind::Shared {
             self.locks.unlocked.notify_waiters();
         }
         if is_granted { Ok(()) } else { Err(Errno::AGAIN) }
     }
 
-    /// Waits for the lock. The server does not call back, so it is asked repeatedly. A signal ends the wait.
+    /// Waits for the lock. The server does not call back, so it is polled. A signal ends the wait.
     pub async fn lock(&self, lock: Lock, kind: Kind, caller: Caller) -> Result<()> {
         let (mut interval, mut interrupted) = (POLL_INTERVAL_MIN, std::pin::pin!(caller.interrupted()));
         let mut refused_at = None;
@@ -201,7 +205,8 @@ impl Share {
     }
 
     pub async fn unlock(&self, lock: Lock) -> Result<()> {
-        // The next holder expects what was written under the lock. A write-ahead log stays on this node.
+        // Flush first, because the next holder expects to see what was written under the lock. For SQLite's
+        // WAL index, flushing that file is enough, because the log stays on this node.
         if self.inodes().open_file(lock.inode).is_some_and(|it| it.is_wal_index) {
             self.flush(lock.inode).await;
         } else {
@@ -213,13 +218,14 @@ impl Share {
         result.map_err(errno)
     }
 
-    /// The lock that is in the way of this one.
+    /// Returns the lock that conflicts with this one.
     pub async fn conflict(&self, lock: Lock, kind: Kind) -> Result<Option<(Range, Kind)>> {
         let (file, mut turn) = (self.handle(lock.inode).await?, self.locks.turn().await);
         detached(async move { turn.0.test(&file, lock, kind).await }).await.map_err(errno)
     }
 
-    /// Ends the locks for whose owner and descriptor `is_closed` holds. The caller must not abandon it.
+    /// Releases the locks for whose owner and descriptor `is_closed` returns true. The caller must not cancel
+    /// this call.
     pub async fn release_locks(&self, inode: u64, is_closed: impl Fn(u64, u64) -> bool) {
         if !self.inodes().open_file(inode).is_some_and(|it| it.is_locked) {
             return;

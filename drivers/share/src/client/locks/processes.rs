@@ -17,7 +17,8 @@ impl Processes {
         Self { caller: pidfd_open(pid, PidfdFlags::empty()).ok(), group: group_of(pid) }
     }
 
-    /// Kills the caller, and those of its group that have the file open: `flock` leaves its lock to a job or a shell.
+    /// Kills the caller, and the members of its process group that have the file open, because `flock` passes
+    /// its lock on to a job or a shell.
     pub fn kill(&self, inode: u64) {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let all = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
@@ -27,13 +28,13 @@ impl Processes {
         };
         let heirs: Vec<OwnedFd> = all.filter_map(heir).collect();
         for process in self.caller.iter().chain(&heirs) {
-            // It may have ended.
+            // Ignore the error: the process may already have exited.
             let _ = pidfd_send_signal(process, Signal::KILL);
         }
     }
 }
 
-/// None for a kernel thread, whose group 0 rustix's `getpgid` cannot return.
+/// Returns `None` for a kernel thread, whose group 0 rustix's `getpgid` cannot return.
 fn group_of(pid: Pid) -> Option<Pid> {
     // The group is field 5. The second field, in parentheses, may contain spaces.
     let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
@@ -41,7 +42,8 @@ fn group_of(pid: Pid) -> Option<Pid> {
     Pid::from_raw(group.try_into().ok()?)
 }
 
-/// Sends no request to the mount. Half of an inode's number is a hash, so other file systems do not have it.
+/// Whether a process has the file open. Sends no request to the mount. Half of our inode number is a hash, so
+/// it does not occur on other file systems.
 fn has_open(pid: Pid, inode: u64) -> bool {
     let (files, line) =
         (fs::read_dir(format!("/proc/{}/fdinfo", pid.as_raw_nonzero())), format!("ino:\t{inode}"));

@@ -6,7 +6,7 @@ pub enum Kind {
     Exclusive,
 }
 
-/// Both ends are included, as in FUSE.
+/// A byte range that includes both ends, as in FUSE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range {
     pub first: u64,
@@ -14,7 +14,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// The kernel's last offset stands for the end of the file, however it grows.
+    /// The whole file. The kernel's last offset stands for the end of the file, however it grows.
     pub const ALL: Self = Self { first: 0, last: i64::MAX as u64 };
 }
 
@@ -22,7 +22,7 @@ impl Range {
 pub struct Ranges(pub Vec<(Range, Kind)>);
 
 impl Ranges {
-    /// Replaces what the owner has in the range. None unlocks it.
+    /// Replaces the owner's lock in the range. `None` unlocks it.
     pub fn set(&mut self, range: Range, kind: Option<Kind>) {
         let outside = |(old, kind): (Range, Kind)| {
             let before =

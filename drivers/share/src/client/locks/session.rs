@@ -20,10 +20,10 @@ pub const MALFORMED: Failure = Failure::Status(BAD_REPLY);
 
 pub struct Session {
     nfs: Arc<Nfs>,
-    /// By which the next server recognises this client.
+    /// The name by which the next server recognises this client.
     name: u64,
     pub client: u64,
-    /// With the sequence number of the next call.
+    /// The session's id, with the sequence number of the next call.
     current: Option<(SessionId, u32)>,
     /// When the last call that renewed the lease was first sent.
     pub renewed: Instant,
@@ -50,7 +50,7 @@ impl Session {
     /// Makes the server forget this client, so that its successor does not wait for it.
     pub async fn close(&mut self) {
         if let Some((id, _)) = self.current.take() {
-            // The lease expires otherwise.
+            // If these calls fail, the lease expires by itself.
             let _ = self.call_alone(Operations::destroy_session(&id)).await;
             let _ = self.call_alone(Operations::destroy_client(self.client)).await;
         }
@@ -70,7 +70,8 @@ impl Session {
         if results.status == OK { Ok(results) } else { Err(Failure::Status(results.status)) }
     }
 
-    /// Waits while the server is busy, or grants only locks that were held at its predecessor.
+    /// Makes a call, and retries while the server is busy or in its grace period, when it grants only locks
+    /// that were held at its predecessor.
     pub async fn attempt(&mut self, operations: Operations) -> Result<Results, Failure> {
         loop {
             let (id, sequence) = self.current.as_mut().ok_or(Failure::NoSession)?;

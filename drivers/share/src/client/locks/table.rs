@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Table {
     pub session: Session,
-    /// By inode and owner.
+    /// Lock holders, keyed by inode and owner.
     holders: BTreeMap<(u64, u64), Holder>,
     used: Instant,
     losses: Arc<AtomicU64>,
@@ -39,7 +39,7 @@ pub struct Table {
 /// One owner's locks on one file.
 struct Holder {
     file: nfs_fh3,
-    /// The open file through which it last locked.
+    /// The descriptor through which the owner last took a lock.
     descriptor: u64,
     processes: Processes,
     ranges: Ranges,
@@ -47,7 +47,8 @@ struct Holder {
     locks: Option<StateId>,
     /// The file's change attribute after this node's last lock or write.
     change: Option<u64>,
-    /// A server has refused to reclaim its locks. A later server does not know that, and would agree.
+    /// Whether a server has refused to reclaim these locks. This must be remembered, because a later server
+    /// would not know, and would grant them.
     has_expired: bool,
     is_lost: bool,
 }
@@ -72,7 +73,7 @@ impl Holder {
         !self.ranges.0.is_empty()
     }
 
-    /// Returns the file's change attribute.
+    /// Takes a lock, and returns the file's change attribute.
     async fn lock(
         &mut self,
         session: &mut Session,
@@ -83,7 +84,8 @@ impl Holder {
         let open = match self.open {
             Some(open) => open,
             None => {
-                // `flock` is exclusive also through a descriptor for reading.
+                // Try to open for writing first, because `flock` can be exclusive even on a read-only
+                // descriptor.
                 let opening = |may_write| Operations::on(&self.file).open(owner, may_write, reclaims);
                 let mut results = match session.call(opening(true)).await {
                     Err(NO_ACCESS) => session.call(opening(false)).await,
@@ -102,7 +104,8 @@ impl Holder {
         Ok(results.change())
     }
 
-    /// Takes all of its locks again. Returns false if one is refused, or if somebody has changed the file since they expired.
+    /// Reacquires all of the holder's locks. Returns false if one is refused, or if somebody has changed the
+    /// file since they expired.
     async fn restore(
         &mut self,
         session: &mut Session,
@@ -119,7 +122,7 @@ impl Holder {
         Ok(true)
     }
 
-    /// Locks of a session that has ended need no unlocking.
+    /// Unlocks a range. Locks of a session that has ended need no unlocking.
     async fn unlock(&mut self, session: &mut Session, range: Range) -> Result<(), Failure> {
         self.ranges.set(range, None);
         self.is_lost &= self.has_locks();
@@ -129,7 +132,7 @@ impl Holder {
     }
 }
 
-/// Repeats a step in new sessions for as long as its session ends.
+/// Runs a step, and repeats it in a new session whenever its session ends.
 macro_rules! in_session {
     ($table:ident, $step:expr) => {
         loop {
@@ -168,7 +171,7 @@ impl Table {
         self.holders.range((inode, 0)..=(inode, u64::MAX)).map(|(key, it)| (key.1, it.descriptor)).collect()
     }
 
-    /// Returns false if another owner's lock is in the way.
+    /// Takes a lock. Returns false if it conflicts with another owner's lock.
     pub async fn lock(&mut self, file: &nfs_fh3, lock: Lock, kind: Kind) -> Result<bool, Failure> {
         let Lock { inode, owner: number, descriptor, pid, range } = lock;
         self.used = Instant::now();
@@ -214,7 +217,7 @@ impl Table {
         }
     }
 
-    /// The lock that is in the way of this one.
+    /// Returns the lock that conflicts with this one.
     pub async fn test(
         &mut self,
         file: &nfs_fh3,
@@ -233,8 +236,8 @@ impl Table {
         }
     }
 
-    /// Writes within the session, so that the server refuses it once the locks have expired. Returns the number of bytes written.
-    /// None: the file is not locked.
+    /// Writes within the session, so that the server rejects the write once the locks have expired. Returns
+    /// the number of bytes written, or `None` if the file is not locked.
     pub async fn write(&mut self, inode: u64, offset: u64, bytes: &[u8]) -> Result<Option<u32>, Failure> {
         let mut results = in_session!(self, {
             let holders = self.holders.range((inode, 0)..=(inode, u64::MAX)).map(|it| it.1);
@@ -291,7 +294,7 @@ impl Table {
                 expired.push((owner, holder));
             }
         }
-        // A server that has kept this client refuses a second one.
+        // Ignore a refusal: a server that still knows this client rejects a second RECLAIM_COMPLETE.
         session.attempt(Operations::reclaim_complete()).await?;
         for (owner, holder) in expired {
             let is_whole = holder.ranges.0.iter().any(|(range, _)| *range == Range::ALL);

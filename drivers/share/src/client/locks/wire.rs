@@ -11,7 +11,7 @@ pub const DELAY: u32 = 10008;
 pub const DENIED: u32 = 10010;
 pub const GRACE: u32 = 10013;
 
-/// With the sequence number 0, which stands for the current one.
+/// A state id with the sequence number 0, which stands for the current one.
 pub type StateId = [u8; 16];
 pub type SessionId = [u8; 16];
 
@@ -69,7 +69,7 @@ impl Operations {
         const MINOR_VERSION: u32 = 1;
         let mut all = Self::default().words(&[0, MINOR_VERSION, self.count + u32::from(session.is_some())]);
         if let Some((id, sequence)) = session {
-            // The server keeps the reply for a repetition.
+            // Have the server cache the reply, in case the call is repeated.
             all = all.operation(53).fixed(id).words(&[sequence, 0, 0, 1]);
         }
         all.fixed(&self.bytes).bytes
@@ -104,7 +104,8 @@ impl Operations {
         Self::default().operation(58).words(&[0])
     }
 
-    /// Ganesha's handles of NFS 3 and 4 differ only in padding. Their fifth byte is the length of the rest.
+    /// Starts a call on a file. Ganesha's NFS 3 and NFS 4 handles differ only in padding; their fifth byte is
+    /// the length of the rest.
     pub fn on(file: &nfs_fh3) -> Self {
         let unpadded = file.data.get(4).and_then(|length| file.data.get(..5 + usize::from(*length)));
         Self::default().operation(22).opaque(unpadded.unwrap_or(&file.data))
@@ -159,7 +160,7 @@ fn kind_number(kind: Kind) -> u32 {
     }
 }
 
-/// The unread results of a call. Each method gives None if they are too short.
+/// The unread results of a call. Each method returns `None` if they are too short.
 pub struct Results {
     /// The status of the last operation. The server stops at the first failure.
     pub status: u32,
@@ -208,7 +209,7 @@ impl Results {
         Some(id)
     }
 
-    /// The lock that is in the way.
+    /// Reads the conflicting lock.
     pub fn conflict(&mut self) -> Option<(Range, Kind)> {
         let (first, length, [kind]) = (self.long()?, self.long()?, self.words()?);
         // Ganesha gives the length 0 for a lock to the end of the file.

@@ -26,7 +26,7 @@ use crate::{
     v1::Problem,
 };
 
-/// Keeps the last repository open, because the objects of a project follow each other.
+/// Keeps the last repository open, because the objects of one project are restored consecutively.
 #[derive(Default)]
 pub(super) struct Reader(Option<(RepositoryKey, Repository)>);
 
@@ -44,7 +44,7 @@ impl Reader {
         self.0.insert(open).1.open(entry).await
     }
 
-    /// After `NoRoom`, a retry is cheap.
+    /// Restores one lost object. Retrying after `NoRoom` is cheap.
     pub(super) async fn restore(
         &mut self,
         run: &mut Run,
@@ -72,7 +72,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The digest proves an image, so any backup that has it serves.
+    /// Restores a lost image from any backup that has it, since its digest verifies the contents.
     async fn restore_image(&mut self, run: &Run, id: ImageId, key: &RepositoryKey) -> Result<(), Problem> {
         let state = &run.call.state;
         let Some(image) = state.compute.images.get(&id).filter(|it| it.is_lost()) else { return Ok(()) };
@@ -108,7 +108,7 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
     let saved = source.backup.volumes().get(&id).copied();
     if let Some(saved) = saved.filter(|_| state.fill_of(id).is_none()) {
         let size_mib = saved.size_bytes.div_ceil(1 << 20);
-        // The volume has grown after the backup of the state.
+        // Grow the volume if it was enlarged after the city's state was backed up.
         if size_mib > volume.size_mib {
             let spec = Spec::Volume(Volume { size_mib, ..*volume });
             let change = ChangeResource { id, basis: resource.generation, spec };
@@ -121,7 +121,7 @@ async fn restore_volume(run: &mut Run, source: &Source, key: ResourceKey) -> Res
             Some(vm) => data::fill_vm(run, source, vm, &[(id, id)].into()).await,
             None => data::fill_volume(run, source, id, id).await,
         };
-    // Another try would fill up the disk again.
+    // Make running out of space a permanent failure, because a retry would fill up the disk again.
     filled.map_err(|it| {
         if it.code == Code::NoRoom.text() { Problem::new(Code::Failed, report::text(&it)) } else { it }
     })
@@ -137,7 +137,7 @@ fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Res
     let mut first = None;
     for node in state.nodes_up() {
         match obstacle_of_member(state, id, database, status, node, Room::of(state, node)) {
-            // The city builds a runtime when a database needs it.
+            // A missing runtime is no obstacle: the city builds it when a database needs it.
             None | Some(Obstacle::NoRoot { .. }) => return Ok(()),
             Some(obstacle) => first = first.or(Some(format!("{} {obstacle}", node.profile.name))),
         }

@@ -20,12 +20,12 @@ use crate::{
     v1::{OperationReport, Problem, ServiceState, Time},
 };
 
-/// The wait for the services ends when none has come up for this long.
+/// Stop waiting for the restored services when none has come up for this long.
 const SILENT_MAX: Duration = Duration::from_secs(600);
 /// Maximum size of the reason. The rest of an operation's error is for its other fields and for JSON's
 /// escapes.
 const REASON_BYTES_MAX: usize = 6 << 10;
-/// Once there are this many notes, a success gets none, which leaves room for the warnings.
+/// Once the report has this many notes, successes are no longer noted, which leaves room for warnings.
 const NOTES_MAX: usize = 60;
 
 /// A subject's display name, for example `share files of project shop`.
@@ -99,7 +99,7 @@ pub(super) async fn conclude(
     let state = run.call.state.clone();
     let mut lines = Vec::new();
     for object in state.recovery_plan(choice) {
-        // The city builds a runtime again when a service needs it.
+        // A lost runtime image needs no restore: the city rebuilds it when a service needs it.
         let image =
             if let Subject::Image(id) = object.subject { state.compute.images.get(&id) } else { None };
         if !image.is_some_and(|it| it.is_built_root()) {
@@ -133,8 +133,8 @@ pub(super) async fn conclude(
     Err(Problem::new(Code::Failed, detail).reason(reason.trim_end()).remedy(remedy))
 }
 
-/// Lists the objects that no recovery restores. A recovery that had nothing to do repeats the notes of its
-/// predecessor, which nobody may have seen.
+/// Adds notes about the objects that no recovery restores. If this recovery had nothing to do, it repeats the
+/// previous one's notes, which may have gone unread.
 fn note_the_rest(run: &Run) {
     let (state, is_silent) = (&run.call.state, run.live.borrow().report.notes.is_empty());
     let earlier =

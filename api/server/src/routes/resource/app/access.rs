@@ -25,7 +25,7 @@ use crate::{
 
 const LINES: u64 = 200;
 const LINES_MAX: u64 = 5_000;
-/// A request for at most this many recent milliseconds is not audited, because `--follow` makes one every
+/// A request for only this many recent milliseconds of log is not audited, because `--follow` makes one every
 /// second.
 const FOLLOWING_MS: u64 = 60_000;
 /// Timeout after which a node is listed as unreachable, so that `--follow` continues while a server fails.

@@ -48,7 +48,7 @@ pub(super) fn check(
 ) -> Result<v1::AppCapacity, Problem> {
     check_quota(&call.state, project, query)
         .map_err(|rejection| call.refused(None, Some(project), rejection))?;
-    // The trash is purged when its space is needed.
+    // Count the trash's space as free, because the trash is purged when its space is needed.
     let state = &call.state.without_trash(|takes| takes);
     let single_server = state.tunnel_nodes().count() == 1;
     let find = |name| call.find_resource(Kind::App, name, Some(&project.to_string())).map(|it| it.id);

@@ -54,7 +54,7 @@ pub(crate) async fn deploy_package(
 ) -> Answer {
     let (operation, package) = (workflow::id(&call), package_id(&call));
     let started = call.state.operations.get(operation).and_then(|it| it.work.project());
-    // A city without operations recognises a repeated request by its package.
+    // A city that cannot record operations yet recognises a retry by its package being in use.
     let released = || {
         call.state.compute.images.get(&package).filter(|_| call.state.archives_in_use().contains(&package))
     };
@@ -137,7 +137,7 @@ fn application(call: &Call, project: ProjectId, name: &str) -> Answer {
     call.one(Subject::Resource(app.key()), &shown_as::<App>(&call.state, app))
 }
 
-/// The id is derived from the request, so a retry finds its package, and thereby its project.
+/// Derives the package's id from the request, so that a retry finds its package, and thereby its project.
 fn package_id(call: &Call) -> ImageId {
     ImageId(derived(call.made_id(), &[b"package"]))
 }

@@ -101,7 +101,8 @@ impl Plan {
                 let SnapshotOwner::Release { app, live, next } = it.owner else { return None };
                 (app == id && wanted.is_none_or(|it| it == live)).then_some((it, live, next))
             })?;
-            // A push leaves no record on a volume that is at its limit of snapshots. An earlier push's data is no substitute.
+            // The snapshot must belong to the latest push. A push records none on a volume that is at its
+            // snapshot limit, and an earlier push's data must not be used instead.
             let package = |number: u64| app.status.releases.get(&number).map(|it| it.template.package);
             if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
                 return None;
@@ -206,12 +207,12 @@ impl Plan {
         template.restarts += 1;
         let copies: BTreeMap<ResourceId, ResourceId> = self.databases.iter().copied().collect();
         for (engine, former) in &release.template.databases {
-            // A copy has the current passwords of its original.
+            // Prefer the current binding, because a restored copy has its original's current passwords.
             let current = template.databases.get(engine).filter(|it| it.database == former.database);
             let mut binding = current.unwrap_or(former).clone();
             let original = run.call.find_resource(Kind::Database, &former.database.to_string(), None)?;
             binding.former_hosts.extend([state.database_name(original), format!("{}.db", original.name)]);
-            // The application must not reach the newer data by an address either.
+            // The application must not reach the original database, with its newer data, by address either.
             let addresses = &run.call.made(state.spec_of::<Database>(former.database))?.addresses;
             binding.former_hosts.extend(addresses.iter().map(ToString::to_string));
             binding.database = *run.call.made(copies.get(&former.database))?;
@@ -232,7 +233,8 @@ impl Plan {
         })))
     }
 
-    /// Takes the snapshot of the newer files, unless an earlier attempt has. Returns its id if this attempt took it.
+    /// Takes a snapshot of the current files before they are rolled back, unless an earlier attempt has.
+    /// Returns its id if this attempt took it.
     async fn save_files(&self, run: &mut Run, name: &Name) -> Result<Option<ImageId>, Problem> {
         let Self { app, share, .. } = *self;
         let has_stopped = move |state: &State| {
@@ -250,7 +252,7 @@ impl Plan {
         }
         match run.call.cluster().take_snapshot(None, &[share], self.owner()).await.map_err(Problem::from) {
             Ok(taken) => Ok(taken.map(|it| it.id)),
-            // Otherwise the operation starts again.
+            // Abandon the rollback only after a permanent error. After any other, the operation is retried.
             Err(problem) if problem.status < 500 => self.abandon(run, None).await.and(Err(problem)),
             Err(problem) => Err(problem),
         }
@@ -260,8 +262,9 @@ impl Plan {
         SnapshotOwner::Release { app: self.app, live: self.live, next: self.next }
     }
 
-    /// Continues the live release while the files are unchanged. The next rollback or push would mistake a remaining snapshot
-    /// for its own, and needs the names of the restored databases.
+    /// Abandons a rollback that has not changed the files yet, and restarts the live release. Removes the
+    /// snapshot, which the next rollback or push would mistake for its own, and the restored databases, whose
+    /// names it needs.
     async fn abandon(&self, run: &mut Run, taken: Option<ImageId>) -> Result<(), Problem> {
         renew(run).await?;
         let status = run.call.made(run.call.state.storage.volumes.get(&self.share))?;
@@ -319,7 +322,7 @@ pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
         run.record().is_some_and(|it| it.is_published) && next_number(plan.app(run)?) > plan.next;
     if !has_release {
         plan.restore_databases(run, work).await?;
-        // Whatever would be refused later is refused while the application still runs.
+        // Do a dry run first, so that any refusal comes while the application is still running.
         run.call.step().try_out(plan.change(run, Power::Stopped, Some(plan.template(run)?))?)?;
         run.update(OperationUpdate::Publish).await?;
         let stop = plan.change(run, Power::Stopped, None)?;

@@ -17,7 +17,8 @@ use crate::{call::Call, invalid::Invalid, v1, view};
 /// Timeout for the services' facts, so that an application is still shown promptly while its server fails.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// After a new program: services keep their memory limits, and the variables of removed services are deleted.
+/// Carries settings over to a new program: services keep their memory limits, and the variables of removed
+/// services are deleted.
 pub(super) fn inherit(template: &mut Template, before: &BTreeMap<Name, Service>) {
     let Template { program, env, .. } = template;
     for (name, service) in &mut program.services {

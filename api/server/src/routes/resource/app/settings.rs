@@ -191,7 +191,8 @@ fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid
             "pypi" => &mut settings.registries.pypi,
             "npm" => &mut settings.registries.npm,
             "composer" => &mut settings.registries.composer,
-            // Every tenant can read a root's sources.
+            // Refuse a login in the mirror's URL, because every tenant can read a root file system's apt
+            // sources.
             "debian" if text.contains('@') => {
                 return invalid.add("registries", "a Debian mirror cannot have a login");
             }

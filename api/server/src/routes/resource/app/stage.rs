@@ -115,8 +115,8 @@ fn is_staged(image: &Image) -> bool {
     image.is_archive && image.name.as_str() == ARCHIVE_NAME
 }
 
-/// Another user's archive does not exist for the caller. Below level 4, only its encryption identifies the
-/// user.
+/// Finds one of the caller's staged archives; other users' archives are not found. Below format level 4 the
+/// uploader is not recorded, and only the archive's encryption identifies them.
 fn stored<'a>(call: &'a Call, id: &str) -> Option<&'a Image> {
     let found = call.state.compute.images.get(&id.parse::<ImageId>().ok()?).filter(|it| is_staged(it))?;
     let is_own = match found.uploaded_by {

@@ -10,8 +10,8 @@ use crate::v1::CertificateFiles;
 
 /// Maximum number of files: enough for a leaf, a key and a long chain.
 const FILES_MAX: usize = 8;
-/// Limits a server to one conversion at a time, because a PFX file dictates how long its key derivation
-/// takes.
+/// Limits a server to one conversion at a time, because an uploaded PFX file can make its key derivation
+/// arbitrarily slow.
 static CONVERSIONS: Semaphore = Semaphore::const_new(1);
 
 pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate, String> {

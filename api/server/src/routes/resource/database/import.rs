@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
 
 use crate::{Code, call::Call, v1::Problem};
 
-/// Bytes that an import may receive: enough for a login and for the queries with which it inspects its
-/// database.
+/// Bytes that an import's connection may read without counting as an export: enough for a login, and for the
+/// queries that inspect the database.
 const ALLOWANCE_BYTES: usize = 64 << 10;
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -32,8 +32,8 @@ pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), P
     }
 }
 
-/// Watches a connection that the client only claims to be an import. If it returns much more than it was
-/// sent, it is recorded as an export.
+/// Monitors a connection that the client claims is an import. If the database sends back much more than it
+/// receives, the connection is audited as an export.
 pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {

@@ -10,12 +10,12 @@ use scp_state::State;
 use super::Look;
 use crate::v1;
 
-/// Margin for the lag of the archive's end in the state, which is updated every five minutes while the
-/// archive runs every minute. For a time within this margin the new database's primary decides, which also
-/// knows the archive's gaps.
+/// How far the state's record of the log archive's end may lag: it is updated every five minutes, while the
+/// archive runs every minute. For a restore time within this margin, the new database's primary decides,
+/// since it also knows the archive's gaps.
 const UNTIL_LAGS_MS: u64 = 7 * 60 * 1000;
 
-/// The database whose backups are meant, and which of them.
+/// Resolves which database, and which of its backups, to restore from.
 pub(super) fn source<'a>(
     look: &Look<'a>,
     engine: Engine,
@@ -57,7 +57,8 @@ pub(super) fn source<'a>(
         )),
         (_, aside) => {
             let mut periods = source.periods().into_iter().map(|(_, period)| period);
-            // Until an upgraded database has its first full backup, its last moment is in the period before.
+            // Until an upgraded database has its first full backup, the latest restorable time is from before
+            // the upgrade.
             let is_new = !source.period().contains(backup.full_at) || backup.full_at == Timestamp(0);
             let last = source.former_versions.last().filter(|_| is_new).map(|it| it.until);
             let period = to
@@ -73,12 +74,13 @@ pub(super) fn source<'a>(
     }
 }
 
-/// Lists the inner databases, with the main one first, because clients take the first if none has the
+/// Lists the logical databases, with the main one first, because clients use the first if none has the
 /// resource's own name.
 pub(super) fn inner_databases(state: &State, resource: &Resource, database: &Database) -> Vec<String> {
     let main = state.main_schema(resource.id);
     let mut names: Vec<&Name> = database.schemas.iter().collect();
-    // If the original is deleted, its first user still has its name.
+    // If the original was deleted, put first the logical database that is named after a user: the first user
+    // still has the original's name.
     names.sort_by_key(|name| (main != Some(*name), !database.users.contains_key(name)));
     names.into_iter().map(ToString::to_string).collect()
 }

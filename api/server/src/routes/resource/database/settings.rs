@@ -39,7 +39,7 @@ pub(super) fn change(
     body: &v1::DatabaseChange,
     invalid: &mut Invalid,
 ) {
-    // Members of release 0.2 would keep their size.
+    // Members that run release 0.2 would ignore a new size.
     for (field, value) in [("memory_mib", body.memory_mib), ("vcpus", body.vcpus)] {
         let why = "cannot be changed until all servers are upgraded. See which are not: scpctl node list";
         invalid.check(value.is_none() || state.level >= Level::THIRD, field, why);

@@ -53,7 +53,7 @@ pub(super) fn view(upgrade: &Upgrade) -> v1::DatabaseUpgrade {
     }
 }
 
-/// The root that the city has yet to build for a database's first member, or for its upgrade.
+/// The root file system that the city still has to build for a database's first member, or for its upgrade.
 pub(super) fn awaited(
     state: &State,
     database: &Database,

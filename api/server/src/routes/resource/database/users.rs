@@ -16,19 +16,21 @@ const PASSWORD_CHARACTERS_MIN: usize = 12;
 /// The same iteration count as PostgreSQL's.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not 0");
 
-/// Computes a verifier in the engine's stored format. `beside` is a verifier that is to be valid at the same
-/// time.
+/// Computes a password verifier in the engine's stored format. `beside` is another verifier that must be
+/// valid at the same time, during a password rotation.
 pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> Result<String, String> {
     if password.chars().count() < PASSWORD_CHARACTERS_MIN {
         return Err(format!("at least {PASSWORD_CHARACTERS_MIN} characters are needed"));
     }
     Ok(match engine {
         Engine::Postgres => {
-            // A client gets one salt, before it is known which password the client has.
+            // Reuse the other verifier's salt, because a client is sent one salt before it is known which
+            // password it has.
             let salt = beside.and_then(|it| BASE64.decode(it.split(['$', ':']).nth(2)?.as_bytes()).ok());
             scram(password, &salt.unwrap_or_else(|| rand::random::<[u8; 16]>().into()))
         }
-        // All MySQL clients support this form. It is fast to brute-force, so passwords are random.
+        // All MySQL clients support this hash. It is fast to brute-force, which is why the passwords are
+        // random.
         Engine::Mysql => format!("*{}", HEXUPPER.encode(&Sha1::digest(Sha1::digest(password)))),
     })
 }

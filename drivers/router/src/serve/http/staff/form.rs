@@ -20,7 +20,7 @@ const HEADERS: [(&str, &str); 3] = [
         "content-security-policy",
         "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'",
     ),
-    // A page that has opened this one must not replace it with an imitation.
+    // Keep a page that has opened this login form from replacing it with an imitation.
     ("cross-origin-opener-policy", "same-origin"),
     ("referrer-policy", "same-origin"),
 ];
@@ -28,7 +28,7 @@ const HEADERS: [(&str, &str); 3] = [
 /// Why the form is shown again.
 pub(super) enum Notice {
     Refused(Refusal),
-    /// With the user's name.
+    /// The named user is not a member.
     NoMember(String),
 }
 

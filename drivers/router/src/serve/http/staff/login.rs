@@ -133,7 +133,8 @@ impl<'a> Attempt<'a> {
             Err(refusal) => return self.form(Some(Notice::Refused(refusal))).await,
         };
         let pass = sessions.sign(&login, AUDIENCE.to_owned(), None).await?;
-        // An earlier person's cookie is replaced in either case.
+        // Set an empty cookie if the real one is too large, so that a previous user's cookie is replaced in
+        // either case.
         let cookie = if pass.text.len() > COOKIE_BYTES_MAX { "" } else { pass.text.as_str() };
         Ok(with_cookie(self.issue_ticket(&login).await?, LOGIN_COOKIE, cookie))
     }

@@ -36,11 +36,11 @@ use super::{
 };
 use crate::serve::table::Route;
 
-/// Below a route's path.
+/// Path of the login page, below a route's path.
 const LOGIN_PATH: &str = "/.scp/login";
 const LOGOUT_PATH: &str = "/.scp/logout";
 const STATE_COOKIE: &str = "__Host-scp-state";
-/// Browsers drop a cookie of more than 4 KiB.
+/// Maximum cookie size. Browsers drop a cookie of more than 4 KiB.
 const COOKIE_BYTES_MAX: usize = 4_000;
 
 impl From<Refusal> for Failure {
@@ -59,12 +59,13 @@ pub(super) struct Visit<'a> {
 }
 
 pub(super) enum Verdict {
-    /// With the person, if the site requires a login.
+    /// Forwards the request, with the person if the site requires a login.
     Forward(Option<Person>),
     Respond(Response<Content>),
 }
 
-/// What a request has presented to a site. It is checked again while a WebSocket or a response lasts.
+/// The credentials that a request has presented to a site. They are rechecked while a WebSocket or a response
+/// lasts.
 pub(super) struct Credentials {
     client: Arc<Client>,
     site: ResourceId,
@@ -74,7 +75,7 @@ pub(super) struct Credentials {
 
 impl Credentials {
     async fn check(&self, access: &Access) -> Result<Option<Person>, Failure> {
-        // Such as WordPress's cron.
+        // The application is calling itself, as WordPress's cron does.
         if self.client.app == Some(self.site) {
             return Ok(None);
         }
@@ -106,14 +107,15 @@ impl Credentials {
     }
 }
 
-/// The login with only the groups that the site names. None: the person has none of them.
+/// Returns the login with only the groups that the site names, or `None` if the person is in none of them.
 fn for_site(login: &Login, access: &Access) -> Option<Login> {
     let mut login = login.clone();
     login.person.groups.retain(|group| access.groups.contains(group));
     (!login.person.groups.is_empty()).then_some(login)
 }
 
-/// Several sites can share a host name.
+/// Returns the name of a site's session cookie. It is specific to the site, because several sites can share a
+/// host name.
 fn session_cookie(route: &Route) -> String {
     format!("__Host-scp-staff-{}", route.owner.0.simple())
 }
@@ -126,7 +128,7 @@ fn ticket_audience(route: &Route, state: &str) -> String {
     format!("ticket {} {} {state}", route.host, route.owner)
 }
 
-/// URLs appear in logs, so they contain only the digest of the state's cookie.
+/// Returns the digest of the state cookie. URLs contain only the digest, because they appear in logs.
 fn state_of(cookie: &str) -> String {
     BASE64URL_NOPAD.encode(&Sha256::digest(cookie.as_bytes()))
 }
@@ -148,7 +150,7 @@ fn encode(fields: &[(&str, &str)]) -> String {
     form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
 }
 
-/// An empty value ends the session that the cookie had.
+/// Sets a cookie on the response. An empty value ends the cookie's session.
 fn with_cookie(mut response: Response<Content>, name: &str, value: &str) -> Response<Content> {
     headers::set_cookie(response.headers_mut(), name, value, Scheme::Https);
     response
@@ -176,7 +178,7 @@ impl Visit<'_> {
             matches!(self.head.method, Method::GET | Method::HEAD) && !headers::wants_websocket(self.head);
         let is_page = is_read && self.header("sec-fetch-mode").is_none_or(|mode| mode == "navigate");
         match self.credentials(route).check(access).await {
-            // `SameSite` does not separate the applications below one domain.
+            // Check the origin, because `SameSite` does not separate applications below the same domain.
             Ok(Some(_)) if !is_read && self.is_cross_origin() => Err(Failure::CrossOrigin),
             Err(Failure::LoginRequired) if is_page => self.start_login().map(Verdict::Respond),
             checked => checked.map(Verdict::Forward),
@@ -184,7 +186,7 @@ impl Visit<'_> {
     }
 
     fn start_login(&self) -> Result<Response<Content>, Failure> {
-        // Other tabs may be waiting for a ticket with the present cookie.
+        // Reuse the existing cookie, because other tabs may be waiting for a ticket that is bound to it.
         let cookie = self.cookie(STATE_COOKIE).map_or_else(random_text, Ok)?;
         let target = self.head.uri.path_and_query().map_or("/", |it| it.as_str());
         let query =
@@ -196,7 +198,8 @@ impl Visit<'_> {
         let sessions = &self.client.server.sessions;
         let target = Some(field(self.query(), "to")).filter(|it| it.starts_with('/'));
         let response = pages::see_other(self.url(&route.host, target.as_deref().unwrap_or("/")));
-        // Without a session the target starts another login, which a bookmark of the login page needs.
+        // Without the state cookie, just redirect. The target then starts a new login, so that a bookmarked
+        // login page works.
         let Some(cookie) = self.cookie(STATE_COOKIE) else { return Ok(response) };
         let (pass, audience) = (field(self.query(), "ticket"), ticket_audience(route, &state_of(&cookie)));
         let login = match sessions.log_in(Request::Verify { pass, audience }).await {
@@ -217,7 +220,7 @@ impl Visit<'_> {
         Ok(response)
     }
 
-    /// With the port at which the browser has reached the router or its proxy.
+    /// Builds a URL with the port at which the browser reached the router or its proxy.
     fn url(&self, host: &str, target: &str) -> String {
         let port = self.host.port.filter(|port| *port != "443").map(|port| format!(":{port}"));
         format!("https://{host}{}{target}", port.unwrap_or_default())
@@ -228,7 +231,8 @@ impl Visit<'_> {
         Ok(self.url(table.login_host.as_deref().ok_or(Failure::LoginUnavailable)?, target))
     }
 
-    /// Browsers send at least one of these headers with a request that changes something.
+    /// Whether the request comes from another origin. Browsers send at least one of the headers checked here
+    /// with a request that changes something.
     fn is_cross_origin(&self) -> bool {
         match self.header("sec-fetch-site") {
             Some(site) => !matches!(site, "same-origin" | "none"),
@@ -249,9 +253,11 @@ impl Visit<'_> {
     }
 }
 
-/// Names the person to the backend, in UTF-8. The client's own `X-Forwarded-*` headers are already removed.
+/// Adds headers that identify the user to the backend, in UTF-8. The client's own `X-Forwarded-*` headers are
+/// already removed.
 pub(super) fn identify(headers: &mut HeaderMap, person: &Person) -> Result<(), Failure> {
-    // Applications fall back to `HTTP_REMOTE_USER` and `HTTP_X_REMOTE_USER`.
+    // Remove the client's remote-user headers, because applications fall back to `HTTP_REMOTE_USER` and
+    // `HTTP_X_REMOTE_USER`.
     headers::remove(headers, |name| name.contains("remote") && name.ends_with("user"));
     let groups = person.groups.iter().map(String::as_str).collect::<Vec<_>>().join("|");
     let full_name = person.full_name.replace(char::is_control, " ");

@@ -16,7 +16,8 @@ use tokio::{
 
 use crate::staff;
 
-/// A session that has not been verified for so long is not used. It keeps a leaver's access below five minutes.
+/// A session that has not been verified for this long is not used. This limits a departed user's access to
+/// less than five minutes.
 const VERIFIED_FOR: Duration = Duration::from_secs(200);
 const CACHED_MAX: usize = 10_000;
 /// Concurrent requests to `scpd`, of each of the two kinds.
@@ -32,7 +33,7 @@ pub(in crate::serve) struct Sessions {
     run: PathBuf,
     recheck_interval: Duration,
     cache: Mutex<HashMap<Pass, Cached>>,
-    /// Separate, so that a flood of guessed passwords does not delay existing sessions.
+    /// A separate limit for logins, so that a flood of guessed passwords does not delay existing sessions.
     login_turns: Semaphore,
     pass_turns: Semaphore,
 }
@@ -86,7 +87,7 @@ impl Sessions {
         Ok(Pass { text, audience })
     }
 
-    /// The login of a session's pass. A cached one is rechecked in the background.
+    /// Verifies a session's pass, and returns its login. A cached login is rechecked in the background.
     pub(super) async fn check(self: &Arc<Self>, pass: &Pass) -> Result<Arc<Login>, Refusal> {
         match self.cached(pass) {
             Some(login) => Ok(login),

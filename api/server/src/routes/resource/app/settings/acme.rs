@@ -63,7 +63,7 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
     let is_issued = settings.wildcard.is_some() && before.wildcard == Some(WildcardOrder::default());
     let is_same_order = is_same_ca && settings.domain == call.state.app_settings().domain;
     let wildcard = match body.acme_wildcard {
-        // CAs limit the number of duplicate certificates.
+        // Do not order the same certificate again, because CAs limit the number of duplicates.
         Some(true) if is_issued && is_same_order && body.wildcard.is_none() => before.wildcard,
         Some(true) => order,
         Some(false) => None,
@@ -131,7 +131,7 @@ fn dns_server(text: &str) -> Option<(String, u16)> {
     check_host(&host).ok().map(|()| (host, port))
 }
 
-/// Each part of the result is one word of a script for `nsupdate`.
+/// Parses a TSIG key. Each part of the result is safe to use as one word in an `nsupdate` script.
 fn tsig_key(text: &str) -> Option<MacKey> {
     let lines = text.lines().map(str::trim).filter(|it| !it.starts_with('#') && !it.starts_with("//"));
     let words = lines.flat_map(|it| it.split([' ', '\t', '"', '{', '}', ';', ':']));

@@ -9,7 +9,7 @@ note() { echo "{\"$1\": $2}" >>raw; }
 # timed NAME COMMAND…: until its writes are durable.
 timed() {
     sync
-    find . /var/lib/scp/volumes -type f -size +1M -exec dd if={} iflag=nocache count=0 status=none \; || true
+    find . /var/lib/scp/volumes -type f -size +1M -exec dd if={} iflag=nocache count=0 status=none \; 2>/dev/null || true
     local start=${EPOCHREALTIME/[.,]/}
     "${@:2}"
     sync
@@ -17,16 +17,12 @@ timed() {
 }
 
 plain_restic() { RESTIC_PASSWORD=plain restic --quiet --repo plain/repository --cache-dir plain/cache "$@"; }
-# The city's first run creates the project's repository too.
-first_plain_backup() {
-    plain_restic init --repository-version 2
-    plain_restic backup plain/disk
-}
 measure_restic() {
     mkdir plain
     truncate -s "${MIB}M" plain/disk
     python3 "$VOLUME_PY" write plain/disk "$MIB"
-    timed first_s_restic first_plain_backup
+    plain_restic init --repository-version 2
+    timed first_s_restic plain_restic backup plain/disk
     python3 "$VOLUME_PY" change plain/disk "$MIB"
     timed changed_s_restic plain_restic backup plain/disk
     rm plain/disk
@@ -43,11 +39,11 @@ observed() {
     note "$1_read" $(($(of_scpd io rchar) - before))
 }
 
-# The target is prepared while it is paused. Its first run is due already, so `run --wait` could add a second one.
+# The new volume is due when the target resumes, so `run --wait` could add a second run.
 first_backup() {
     scpctl backup target set nas --resume
     local end=$((SECONDS + PATIENCE_S + MIB))
-    until json backup target show nas >target && grep -q '"city_saved_at": "' target && grep -q '"pending": 0' target; do
+    until json backup target show nas >target && grep -q '"pending": 0' target; do
         ((SECONDS < end)) && grep -q '"failed": 0' target || { cat target && return 1; }
         sleep 0.25
     done
@@ -56,12 +52,17 @@ first_backup() {
 measure_city() {
     SCPD=$(pgrep --oldest --ns $$ --nslist net -x scpd)
     scpctl settings set --background-rate 100000
-    scpctl volume create data --size "${MIB}MiB" --replicas 1
-    in_volume write data "$MIB"
     mkdir nas
+    scpctl backup target add nas "$PWD/nas" --wait >/dev/null
+    settle
+    scpctl backup target change nas --pause
+    scpctl volume create data --size "${MIB}MiB" --replicas 1
+    # A new object is due after three minutes.
+    local due=$((SECONDS + 182))
+    in_volume write data "$MIB"
+    ((SECONDS >= due)) || sleep $((due - SECONDS))
     echo 5 >"/proc/$SCPD/clear_refs"
     note rss_kib "$(of_scpd status VmRSS)"
-    scpctl backup target add nas "$PWD/nas" --pause >/dev/null
     observed first first_backup
     settle
     observed unchanged scpctl backup target run nas --wait

@@ -144,6 +144,10 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     }
     let object =
         |it: &Subject| v1::OperationObject { kind: it.kind().into(), id: it.id(), name: name(state, *it) };
+    // A step that fails after the publication can delete objects itself.
+    let error = error(call, operation);
+    let created = operation.created.iter().filter(|it| error.is_none() || state.name_of(**it).is_some());
+    let created = created.map(object).collect();
     v1::Operation {
         id: operation.id.to_string(),
         kind: kind(&operation.work).into(),
@@ -167,8 +171,8 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
             }
         }),
         obstacle: live.and_then(|it| it.obstacle),
-        error: error(call, operation),
-        created: operation.created.iter().map(object).collect(),
+        error,
+        created,
         started_at: operation.started_at.into(),
         ended_at: operation.ended_at.map(Into::into),
     }

@@ -55,7 +55,7 @@ measure_city() {
     mkdir nas
     scpctl backup target add nas "$PWD/nas" --wait >/dev/null
     settle
-    scpctl backup target change nas --pause
+    scpctl backup target set nas --pause
     scpctl volume create data --size "${MIB}MiB" --replicas 1
     # A new object is due after three minutes.
     local due=$((SECONDS + 182))

@@ -111,7 +111,8 @@ clerk() {
     for AT in $FRONT "${ROUTERS[@]}"; do
         without_login /
         without_login /list.txt
-        without_login / -d permit=7
+        # The curl of Debian 12 can discard an HTTP/2 response that precedes the end of its request.
+        without_login / -d permit=7 --http1.1
         without_login / -H 'X-Forwarded-User: joao'
     done >>anonymous
     figure anonymous_requests "$(wc -l <anonymous)"

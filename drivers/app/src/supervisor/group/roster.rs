@@ -3,7 +3,10 @@
 //! A new release starts when all services are ready, and otherwise fails. A live release serves as soon as it can, and is
 //! degraded while a service does not work.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use scp_model::{
     Name,
@@ -203,9 +206,19 @@ impl Roster {
         let is_routed = |name: &Name| self.routed.as_ref() == Some(name);
         let is_needed = self.members.iter().any(|(other, it)| {
             matches!(it.phase, Phase::Starting | Phase::Running | Phase::Unhealthy)
-                && (is_routed(other) || it.service.depends_on.contains_key(name))
+                && (is_routed(other) || self.depends_on(other, name))
         });
         is_routed(name) || !is_needed
+    }
+
+    /// Whether `service` depends on `name`, directly or through other services such as a completed migration.
+    fn depends_on(&self, service: &Name, name: &Name) -> bool {
+        let (mut reached, mut pending) = (BTreeSet::new(), vec![service]);
+        while let Some(next) = pending.pop() {
+            let direct = self.members.get(next).into_iter().flat_map(|it| it.service.depends_on.keys());
+            pending.extend(direct.filter(|it| reached.insert(*it)));
+        }
+        service != name && reached.contains(name)
     }
 
     fn trouble(&self, counts: fn(&Member) -> bool) -> Option<String> {
@@ -278,6 +291,27 @@ mod tests {
         assert!(roster.try_start(&worker, now) && roster.may_stop(&web) && !roster.may_stop(&worker));
         assert_eq!(roster.state(now), InstanceRun::Starting);
         (roster, worker)
+    }
+
+    #[test]
+    fn a_service_stops_after_its_indirect_dependants() {
+        let now = Instant::now();
+        let [worker, migration, cache] = ["worker", "migration", "cache"].map(|it| Name::new(it).unwrap());
+        let after = |name: &Name, condition| Service {
+            depends_on: [(name.clone(), condition)].into(),
+            ..Service::default()
+        };
+        let services = [
+            (worker.clone(), after(&migration, StartCondition::Completed)),
+            (migration.clone(), after(&cache, StartCondition::Healthy)),
+            (cache.clone(), Service::default()),
+        ];
+        let mut roster = Roster::new(&Program { services: services.into(), ..Program::default() }, now);
+        roster.member(&cache).enter(Phase::Running, now);
+        roster.member(&migration).enter(Phase::Completed, now);
+        assert!(roster.may_stop(&cache));
+        roster.member(&worker).enter(Phase::Running, now);
+        assert!(roster.may_stop(&worker) && !roster.may_stop(&cache));
     }
 
     #[test]

@@ -37,7 +37,7 @@ const LOGS_REMOVED_WITHIN_MS: u64 = 60 * 1000;
 
 const LIMITS: [&str; 5] = [
     "Files are removed, and their blocks are not overwritten. Unencrypted data may be recoverable from a disk until they are reused.",
-    "Each server removes the logs and unpacked packages of applications without a confirmation. Queued mail and the logs of load balancers are not listed. The system's journal and libvirt's logs stay.",
+    "Each server removes the logs and unpacked packages of applications without a confirmation. Queued mail and the logs of load balancers are not listed. The history of load stays for a week. The system's journal and libvirt's logs stay.",
     "The city does not know what users, guests and applications copied elsewhere, or what other projects copied from its shared images or backups.",
     "The city does not know disks that were taken out of a server, or copies of servers and backup folders made with other tools.",
     "Backups of the city's state that an administrator saved hold the project's settings and its wrapped key until they are deleted.",
@@ -305,9 +305,9 @@ fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
     };
     let has_key = record.had_key || record.removed_at.is_none();
     let contents = if has_key {
-        "settings, user data, variables, wrapped key"
+        "settings, user data, variables, commands of tasks, wrapped key"
     } else {
-        "settings, user data, variables"
+        "settings, user data, variables, commands of tasks"
     };
     // Give no date, because none can be promised for an idle city, or for a server that is down.
     let replaced = format!(

@@ -187,10 +187,10 @@ mod tests {
 
     #[test]
     fn a_holder_of_backups_leaves_only_while_another_holder_is_up() {
-        let nodes = |ids: &[u128]| ids.iter().copied().map(NodeId::from_u128).collect::<BTreeSet<_>>();
+        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         // n1 leaves, n2 is up, and n3 is down. n4 was removed.
-        let obstacle = |holders: &[u128], former: &[u128]| {
-            backup_obstacle(&nodes(holders), &nodes(former), &nodes(&[2]), &[(NodeId::from_u128(3), "n3")])
+        let obstacle = |holders: &[u64], former: &[u64]| {
+            backup_obstacle(&nodes(holders), &nodes(former), &nodes(&[2]), &[(NodeId(3), "n3")])
         };
         assert_eq!(obstacle(&[1, 2], &[4]), None);
         assert!(obstacle(&[1, 3], &[]).unwrap().contains("n3, is down"));

@@ -25,7 +25,7 @@ const WEB: &str = "
     report a sync web level=b";
 
 fn volume(world: &World) -> ResourceId {
-    *world.state.storage.volumes.keys().next().unwrap()
+    *world.state.storage.volumes.keys().next().expect("the city has a volume")
 }
 
 fn head(world: &World) -> Epoch {
@@ -35,7 +35,10 @@ fn head(world: &World) -> Epoch {
 fn report(world: &mut World, report: SnapshotReport) {
     let reports = vec![Report::Snapshot { volume: volume(world), id: ImageId::from_u128(u128::MAX), report }];
     let node = world.node("a");
-    world.apply(Command::Report(ReportBatch { node, reports }), Actor::Node(node)).0.unwrap();
+    world
+        .apply(Command::Report(ReportBatch { node, reports }), Actor::Node(node))
+        .0
+        .expect("reports are accepted");
 }
 
 /// Takes the snapshot `monday` in the replica on a.
@@ -46,7 +49,7 @@ fn take(world: &mut World, head: Epoch) -> Result<(), Rejection> {
     let register = RegisterImage {
         id: ImageId::from_u128(world.number("image", "monday")),
         project: ProjectId::from_u128(world.number("project", "default")),
-        name: Name::new("monday").unwrap(),
+        name: Name::new("monday").expect("a valid name"),
         visibility: Visibility::Private,
         pending: Pending::InReplicas,
         changes: vec![ImageChange::Snapshot { volume: volume(world), id: ImageId::from_u128(u128::MAX) }],
@@ -57,14 +60,18 @@ fn take(world: &mut World, head: Epoch) -> Result<(), Rejection> {
 fn with_snapshot() -> World {
     let mut world = city(WEB);
     let head = head(&world);
-    take(&mut world, head).unwrap();
+    take(&mut world, head).expect("the snapshot is accepted");
     world
 }
 
 fn revert(world: &mut World, image: &str) -> Result<(), Rejection> {
     let (id, node) = (volume(world), world.node("a"));
     let image = Some(ImageId::from_u128(world.number("image", image)));
-    let spec = Spec::Volume(Volume { image, reverts: 1, ..*world.state.spec_of::<Volume>(id).unwrap() });
+    let spec = Spec::Volume(Volume {
+        image,
+        reverts: 1,
+        ..*world.state.spec_of::<Volume>(id).expect("the volume exists")
+    });
     let basis = world.state.resources[&ResourceKey { kind: Kind::Volume, id }].generation;
     world.apply(Command::ChangeResource(Box::new(ChangeResource { id, basis, spec })), Actor::Local(node)).0
 }

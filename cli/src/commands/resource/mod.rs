@@ -216,7 +216,9 @@ pub async fn change<T: Shown>(app: &App, name: &str, change: &T::Change) -> Resu
 async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
     let Some(vm) = vm.filter(|_| app.global.wait) else { return Ok(()) };
     let client = app.client().await?;
-    let vm = client.get_vm(vm, app.within(vm).as_deref()).await?;
+    // The change is committed, so this read is part of the wait and must outlast a restart of the node.
+    let patient = client.clone().with_deadline(app.deadline().max(app.wait_limit()));
+    let vm = patient.get_vm(vm, app.within(vm).as_deref()).await?;
     if vm.power == v1::Power::Running {
         wait::vm(app, client, &vm.id, wait::Goal::Running).await?;
     }

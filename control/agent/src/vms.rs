@@ -248,8 +248,12 @@ impl<'a> Round<'a> {
         // running meanwhile. The reboot is therefore not over until the op ends.
         let is_rebooting = self.memory.is_in_flight(vm.id, |op| matches!(op, Op::RebootVm { .. }));
         let status = &vm.status;
-        let observed_generation =
-            if is_rebooting { status.observed_generation } else { observed_generation(here) };
+        let observed_generation = match observed_generation(here) {
+            _ if is_rebooting => status.observed_generation,
+            // A requested start is not over until the guest runs. Otherwise the VM would count as down.
+            seen if phase == VmPhase::Starting => seen.min(status.observed_generation),
+            seen => seen,
+        };
         let shown = status.phase == phase
             && status.observed_generation == observed_generation
             && status.message == message

@@ -142,7 +142,7 @@ fn a_guest_that_is_rebuilt_keeps_its_old_disk_until_it_has_flushed_its_other_vol
 
 #[test]
 fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
-    for (is_held, expected) in [(true, VmPhase::Starting), (false, VmPhase::Crashed)] {
+    for (is_held, expected) in [(true, (VmPhase::Starting, false)), (false, (VmPhase::Crashed, true))] {
         let town = town();
         let mut agent = Agent::new(town.node("n1"));
         let running = guest(&town, WEB, epoch(&town, WEB), town.state.compute.vms[&WEB].generation);
@@ -153,11 +153,13 @@ fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
         agent.finished(about_web(&ops).expect("it starts"), Ok(vec![Fact::Vm(running.clone())]), town.now);
         agent.noticed(Fact::Vm(VmFact { run: RunState::Paused, is_held, ..running }));
         let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
-        let phase = reports.iter().find_map(|report| match report {
-            Report::Vm { vm: WEB, phase, .. } => Some(*phase),
+        let phase_and_is_applied = reports.iter().find_map(|report| match report {
+            Report::Vm { vm: WEB, phase, observed_generation, .. } => {
+                Some((*phase, *observed_generation > 0))
+            }
             _ => None,
         });
-        assert_eq!(phase, Some(expected));
+        assert_eq!(phase_and_is_applied, Some(expected));
     }
 }
 

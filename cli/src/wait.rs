@@ -106,7 +106,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
         if let Some(Some(vm)) = &vm {
             progress.name = format!("VM {}", vm.name);
             named.clone_from(&vm.name);
-            if matches!(goal, Goal::Stopped | Goal::Rebooted) || vm.resized_from.is_some() {
+            if goal != Goal::Running || vm.resized_from.is_some() {
                 app.extend_wait(vm.shutdown_timeout_s.unwrap_or(0).into());
             }
         }

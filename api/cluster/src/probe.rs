@@ -37,6 +37,8 @@ pub enum Target {
     /// The guest agent answers. This probe briefly freezes the guest's file systems, so only test restores
     /// use it.
     GuestAgent(VmId),
+    /// The node's router sends the application's requests to this release.
+    Release { app: ResourceId, live: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -22,7 +22,7 @@ use scp_model::{
         service::ServiceFact,
     },
     command::ReplaceAuthority,
-    database::Activity,
+    database::{Activity, upgrade::Period},
     disk::{Device, DiskSource},
     site::Issued,
 };
@@ -34,6 +34,7 @@ use crate::{
     backup_targets::{BackupProgress, TargetFindings, TargetTest},
     history::{Object, Reading, Row},
     probe::{Outcome, Recency, Target},
+    upgrade,
     vault::{VaultReply, VaultRequest},
 };
 
@@ -150,6 +151,8 @@ requests! {
         [20] ListDevices {} -> Result<Vec<Device>, String>;
         /// Formats an unused disk for volumes. A disk that already holds volumes keeps its existing id.
         [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
+        /// Why a database's backups cannot restore a moment, if the names of their files show that.
+        [27] CheckRestore { of: ResourceId, period: Period, to: Option<scp_model::Timestamp> } -> Option<String>;
         /// Returns the log lines that the node has for an application or a load balancer.
         [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;
         /// Whether a backend passes the health check of the node's router; `None` if the router does not know
@@ -179,6 +182,8 @@ requests! {
         /// Like `Reboot`, but does nothing if the server has rebooted since it reported `boot_id`, so a retry
         /// is safe.
         [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), String>;
+        /// Starts a step of the server's package upgrade, and returns without waiting for it.
+        [85] UpgradePackages { operation: scp_model::OperationId, step: upgrade::Step } -> Result<upgrade::Status, String>;
         /// Whether the node has the city's current secret in memory, and its share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
         /// Creates a new CA, and has the voters store its key. The reply is the command that activates the

@@ -90,6 +90,36 @@ async fn an_application_is_down_with_its_database_or_its_router() {
 }
 
 #[tokio::test]
+async fn a_new_release_works_only_when_every_router_serves_it() {
+    let (city, _) = shop().await;
+    set_probes(&city, |it| {
+        Some(if matches!(it, Target::Release { .. }) {
+            Outcome::Failed("behind".into())
+        } else {
+            Outcome::Passed
+        })
+    });
+    assert_eq!(city.get("member", "/v1/apps/shop/probe").await.ok()["state"], "working");
+    let change = city.by("member", axum::http::Method::PATCH, "/v1/apps/shop");
+    change.json(json!({ "env": { "A": "b" } })).send().await.ok();
+    apps::go_live(&city);
+    assert_eq!(city.get("member", "/v1/apps/shop/probe").await.ok()["reason"], "behind");
+}
+
+#[tokio::test]
+async fn a_switchover_is_refused_while_a_replica_starts() {
+    let (city, [first, ..]) = shop().await;
+    {
+        let mut state = city.cluster.state.lock().expect("no panic");
+        let member = Member { is_confirmed: true, ..Member::new(Epoch(1), state.time) };
+        let id = *state.storage.databases.keys().next().expect("it was created");
+        state.storage.databases.get_mut(&id).expect("it was found").members.insert(first, member);
+    }
+    let reply = city.post("member", "/v1/databases/ledger/switchover", json!({})).await;
+    assert!(String::from_utf8_lossy(&reply.bytes).contains("does not follow yet"));
+}
+
+#[tokio::test]
 async fn a_database_is_down_with_its_outside_address_and_its_application_is_not() {
     let (city, _) = shop().await;
     {

@@ -264,6 +264,7 @@ async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
             Change::Reboot | Change::HardReboot => wait::Goal::Rebooted,
         };
         for vm in &vms {
+            let goal = if vm.phase == v1::VmPhase::Deleting { wait::Goal::Gone } else { goal };
             let reached = wait::vm(app, client, &vm.id, goal).await?;
             if let Some(message) = reached.and_then(|vm| vm.message).filter(|_| change != Change::Start) {
                 app.out.talk(format!("warning: VM {}: {message}", vm.name));

@@ -114,9 +114,8 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
             && vm.volumes.len() > usize::from(has_lasting_data)
             && !is_protected
         {
-            app.out.note(&format!(
-                "warning: deleting {name} powers it off, so its attached volumes lack what its guest has not written yet. \
-                 A guest writes everything when it shuts down: scpctl vm stop {id} --wait"
+            app.out.talk(format!(
+                "If volumes outlive {name}, its guest shuts down first. To power it off instead: scpctl vm stop {id} --force"
             ));
         }
         targets.push(Target { id, name, project, has_lasting_data, is_protected });

@@ -29,6 +29,13 @@ split_history() {
     local first second && { read -r first && read -r second; } <"$1.holders" &&
         ls "$first" | grep -E '^(full|log)-[^.]*$' >"$1.history" && rm "$first"/full-*[0-9] "$second"/log-*
 }
+# The dot in the file's name keeps the primary from copying it.
+remove_only_holder() {
+    local it dir && dir=$(head -1 "$1.holders") && cp "$(ls "$dir"/done-*[0-9] | head -1)" "$dir/good-0.only" && for it in n1 n2 n3; do
+        [ "$(files_of $it)$(vault "$1")" != "$dir" ] || scpctl node remove $it || on $it scpctl leave --yes
+    done
+    rm "$dir/good-0.only"
+}
 has_history_twice() { local it && for it in $(cat "$1.holders"); do (cd "$it" && xargs ls) <"$1.history" || return; done; }
 
 # restore_with_slow_shutdown DATABASE MOMENT: stops the restoring engine for six seconds when it starts to shut down.

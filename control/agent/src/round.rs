@@ -192,13 +192,14 @@ impl<'a> Round<'a> {
         held_up
     }
 
-    /// Returns the op that gracefully shuts down a guest that is being drained or moved with a disk, so that
-    /// its disks do not look as after a power cut.
+    /// Returns the op that gracefully shuts down a guest that is being drained, moved or deleted, so that the
+    /// disks that remain do not look as after a power cut.
     fn shutdown(&self, id: VmId, epoch: Epoch, since: Timestamp) -> Option<Op> {
-        let vm = self.state.compute.vms.get(&id).filter(|vm| vm.placement.is_none() && !vm.is_deleting())?;
+        let vm = self.state.compute.vms.get(&id).filter(|vm| vm.placement.is_none())?;
         let runs = self.world.vms.get(&(id, epoch)).is_some_and(|fact| fact.run == RunState::Running);
         let is_drained = self.state.nodes.get(&self.me).is_some_and(|node| node.draining);
         let has_data = match vm.control.task {
+            _ if vm.is_deleting() => self.leaves_volumes(vm),
             Some(VmTask::Rebuild) => self.state.volumes_of(id).any(|(_, volume)| !volume.is_root),
             _ => is_drained || self.state.volumes_of(id).next().is_some(),
         };
@@ -206,6 +207,12 @@ impl<'a> Round<'a> {
         let has_time =
             self.now.since_ms(since) < REMOVAL_STRICT_MS || self.memory.is_in_flight(id, Op::waits_for_guest);
         (runs && has_data && has_time).then(|| crate::vm::stop(self.state, vm, epoch))
+    }
+
+    /// Whether a VM that is being deleted has volumes that are not deleted with it.
+    fn leaves_volumes(&self, vm: &Vm) -> bool {
+        !self.state.is_being_erased(vm.spec.project)
+            && self.state.volumes_of(vm.id).any(|(volume, _)| volume.made_for != Some(vm.id))
     }
 
     /// Whether `volume` is the old root disk of a VM that is being rebuilt, and is still in use. Removing it
@@ -262,15 +269,12 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether the guest had to be forced off in order to move. False for a VM that its owner stopped,
+    /// Whether the guest had to be forced off in order to leave. False for a VM that its owner stopped,
     /// because a forced stop was already reported then.
     fn was_forced_to_leave(&self, vm: VmId, epoch: Epoch) -> bool {
-        let moves = self
-            .state
-            .compute
-            .vms
-            .get(&vm)
-            .is_some_and(|vm| vm.spec.power == Power::Running && !vm.is_deleting());
+        let moves = self.state.compute.vms.get(&vm).is_some_and(|vm| {
+            vm.spec.power == Power::Running && (!vm.is_deleting() || self.leaves_volumes(vm))
+        });
         moves && self.state.level >= Level::RESOURCES && self.memory.forced.contains(&(vm, epoch))
     }
 

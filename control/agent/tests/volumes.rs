@@ -7,8 +7,8 @@ use scp_agent::{Agent, Standing};
 use scp_model::{
     Command, DiskId, Epoch, EventKind, Fact, Level, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
-        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, ControlVm, CreateVm, DrainNode, EvacuateVm,
-        RebootVm, RemoveDisk, VmAttachments, VmSize,
+        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, ControlVm, CreateVm, DeleteVm, DrainNode,
+        EvacuateVm, RebootVm, RemoveDisk, VmAttachments, VmSize,
     },
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
@@ -115,6 +115,27 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
     // The other guest, which has still to be told something, does not keep its disks here.
     let ops = plan(&mut agent, &town);
     assert!(closes(&ops, root) && closes(&ops, DATA), "{ops:?}");
+}
+
+#[test]
+fn a_deleted_guest_shuts_down_for_the_volumes_that_remain_until_it_is_forced() {
+    let mut town = town();
+    town.rise_to(Level::FOURTH.0);
+    let (mut agent, other) = (Agent::new(town.node("n1")), town.vm_id("other"));
+    agent.observed(observed(&town, 0));
+    for vm in [WEB, other] {
+        town.lead(Command::DeleteVm(DeleteVm { vm })).expect("it is deleted");
+    }
+    let ops = plan(&mut agent, &town);
+    assert!(
+        matches!(about_web(&ops), Some(Op::StopVm { grace_ms: 1.., .. })) && !closes(&ops, DATA),
+        "{ops:?}"
+    );
+    assert!(ops.iter().any(|op| matches!(op, Op::RemoveVm { vm, .. } if *vm == other)), "{ops:?}");
+    let force = ControlVm { vm: WEB, action: VmAction::PowerOff };
+    town.lead(Command::ControlVm(Box::new(force))).expect("it is powered off");
+    let cancelled = agent.plan(&town.state, Standing::CaughtUp, town.now).cancelled;
+    assert_eq!(cancelled, [OpSubject::Unit(Unit::Vm(WEB))]);
 }
 
 #[test]

@@ -37,6 +37,9 @@ const SLOW_STOP_MS: u64 = 20_000;
 /// Minimum time that a database in the trash stays awake after its last change, so that its primary can move
 /// and report its backups.
 const AWAKE_MS_MIN: u64 = 90_000;
+/// How long a database in the trash that is awake keeps the others waiting. It stays awake afterwards, because
+/// it may only be large.
+const TURN_MS: u64 = 10 * 60_000;
 
 pub(crate) fn databases<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let state = round.state;
@@ -89,7 +92,7 @@ fn next_step<'a>(
 }
 
 /// Plans the next step for databases in the trash. They are dormant, except while their members or backups
-/// have to move, and only one is awake at a time.
+/// have to move, and they wake one after another.
 fn next_step_in_trash<'a>(
     trashed: &[(ResourceId, &DatabaseStatus)],
     round: &Round<'a>,
@@ -98,15 +101,24 @@ fn next_step_in_trash<'a>(
     let set = |database, status: &DatabaseStatus, is_dormant| {
         Command::SetDormant(SetDormant { database, is_dormant, basis: status.revision })
     };
-    if let Some((id, status)) = trashed.iter().find(|(_, status)| !status.is_dormant) {
+    let mut is_turn_taken = false;
+    for (id, status) in trashed.iter().filter(|(_, status)| !status.is_dormant) {
         let is_steady = status.members.values().all(|it| round.view.now.since_ms(it.since) >= AWAKE_MS_MIN);
         let is_done = || is_steady && !is_unsettled(*id, status, round);
-        return next_step(*id, status, round, board).or_else(|| is_done().then(|| set(*id, status, true)));
+        let step = next_step(*id, status, round, board).or_else(|| is_done().then(|| set(*id, status, true)));
+        if step.is_some() {
+            return step;
+        }
+        // Each failover resets `since`, so a primary that fails gives up the turn.
+        is_turn_taken |= round.view.now.since_ms(status.since) < TURN_MS
+            && !status.primary.is_some_and(|it| has_phase(status, it, MemberPhase::Failing));
     }
     let (id, status) = trashed.iter().find(|(id, status)| {
         // Checked last, because placing a member reserves its capacity on the board.
         let mut can_move = || next_member(*id, status, round, board).is_some();
-        !status.members.is_empty()
+        !is_turn_taken
+            && status.is_dormant
+            && !status.members.is_empty()
             && round.state.obstacle_to_waking(*id).is_none()
             && (is_unsettled(*id, status, round) || can_move())
     })?;

@@ -122,7 +122,9 @@ fn judge_copies<'a>(
         );
     }
     let (holders, others): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| copies.has_copy_on(it.node));
+    let is_stale = |node| matches!(copies.data, Data::Volume(_, status) if !status.is_current(node));
     let places = holders.iter().map(|it| match &it.obstacle {
+        None if is_stale(it.node) => format!("{} (which is not in sync)", it.name),
         None => it.name.to_string(),
         Some(obstacle) => format!("{} (which {obstacle})", it.name),
     });
@@ -133,7 +135,8 @@ fn judge_copies<'a>(
             Some(format!("A member restarts by itself when the cause is gone. See `scpctl db show {name}`.")),
         );
     }
-    let placed = format!("{name} is on {places}: {} of {wanted} {word}.", holders.len());
+    let current = holders.iter().filter(|it| !is_stale(it.node)).count();
+    let placed = format!("{name} is on {places}: {current} of {wanted} {word}.");
     let feasible = |nodes: &[&NodeVerdict]| nodes.iter().filter(|it| it.obstacle.is_none()).count();
     if feasible(&holders) >= wanted {
         return (placed, None);

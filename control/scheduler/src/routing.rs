@@ -38,7 +38,11 @@ pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Comm
     let portal = export.and_then(|(_, export)| export.portal());
     let is_cut_off =
         |node: &Node| portal.is_some_and(|(external, _)| state.must_avoid_uplink(node.id, external));
-    let stays = |node: &Node| !round.must_leave(Unit::Head(volume), node) && !is_cut_off(node);
+    let stays = |node: &Node| {
+        !round.must_leave(Unit::Head(volume), node)
+            && !is_cut_off(node)
+            && !node.app_support.unserved.contains(&volume)
+    };
     let present = status.server.and_then(|node| state.nodes.get(&node)).filter(|node| !round.is_lost(node));
     let is_equipped = |node: &Node| feasibility::has_server_programs(state, volume, node);
     let resident = Resident::of(round, volume);

@@ -5,11 +5,12 @@ mod town;
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Command, DiskId, Epoch, Kind, ProjectId, Rejection, Report, ResourceId, ResourceKey, Resources,
+    Command, DiskId, Epoch, Kind, Level, ProjectId, Rejection, Report, ResourceId, ResourceKey, Resources,
+    app::settings::AppSupport,
     command::{AddDisk, ChangeResource, DrainNode, RemoveDisk},
     disk::DiskSeen,
     resource::Spec,
-    volume::{Contents, Volume, VolumeStatus},
+    volume::{Contents, Share, Volume, VolumeStatus},
 };
 use scp_scheduler::{REBUILD_MS, explain, explain_copies};
 use town::Town;
@@ -154,6 +155,12 @@ fn a_copy_that_cannot_be_replaced_is_explained_and_the_remedy_helps() {
     settle(&mut town);
     assert!(copies(&town).keys().eq(["n1", "n3"]));
     assert!(explain(&town).summary.ends_with("2 of 2 copies."));
+    let (state, n3) = (town.state.clone(), town.node("n3"));
+    let replicas = &mut town.state.storage.volumes.get_mut(&DATA).expect("a volume").replicas;
+    replicas.get_mut(&n3).expect("a replica").is_in_sync = false;
+    let stale = explain(&town).summary;
+    assert!(stale.contains("n3 (which is not in sync)") && stale.ends_with("1 of 2 copies."), "{stale}");
+    town.state = state;
     town.kill("n3");
     assert!(explain(&town).remedy.is_some_and(|it| it.starts_with("Bring n3 back")));
 }
@@ -221,4 +228,25 @@ fn a_replica_goes_to_a_node_with_room_outside_the_san_of_the_first() {
         set_replicas(&mut town, 2);
         assert!(copies(&town).len() == 2 && copies(&town).contains_key(apart), "{:?}", copies(&town));
     }
+}
+
+#[test]
+fn a_share_leaves_a_server_that_cannot_start_it_unless_none_can() {
+    let (mut town, id) = (city(&["n1", "n2"]), ResourceId::from_u128(8));
+    town.rise_to(Level::FOURTH.0);
+    let support = |unserved| {
+        vec![Report::AppSupport(AppSupport { serves_shares: true, unserved, ..Default::default() })]
+    };
+    for name in ["n1", "n2"] {
+        town.report(name, support([].into()));
+    }
+    let share = Some(Share { network: None, address: None });
+    town.add(id, "files", Spec::Volume(Volume { share, ..Volume::new(1000, 2) }));
+    let [first, second, third] = [(); 3].map(|()| {
+        settle(&mut town);
+        let server = town.state.server_of(id).expect("it has a server");
+        town.report_from(server, support([id].into()));
+        server
+    });
+    assert!(first != second && second == third);
 }

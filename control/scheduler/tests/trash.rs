@@ -170,6 +170,22 @@ fn a_dormant_database_wakes_to_leave_a_drained_node_and_sleeps_again() {
 }
 
 #[test]
+fn a_database_that_cannot_move_does_not_keep_the_others_dormant() {
+    let mut town = Town::with_postgres(&["n1"]);
+    (1..=2).for_each(|number| _ = create_and_delete(&mut town, number, database(256)));
+    // No member reports any more, so no primary is ever chosen.
+    for id in [1, 2].map(ResourceId::from_u128) {
+        let status = town.state.storage.databases.get_mut(&id).expect("it is in the trash");
+        status.former = status.primary.take();
+    }
+    for (pause_ms, awake) in [(1_000, 1), (120_000, 1), (600_000, 2)] {
+        town.pass_ms(pause_ms);
+        town.schedule(town.leader());
+        assert_eq!(town.state.storage.databases.values().filter(|it| !it.is_dormant).count(), awake);
+    }
+}
+
+#[test]
 fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
     let (names, disk) = (["n1", "n2", "n3"], DiskId::from_u128(1));
     let mut town = Town::with_postgres(&names);

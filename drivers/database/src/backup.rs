@@ -42,7 +42,7 @@ pub(crate) use keep::{BackupSpec, Keeper};
 pub use listing::ArchiveListing;
 pub(crate) use rehearsal::Rehearsal;
 pub(crate) use remote::{BackupNodes, Vaults};
-pub(crate) use restore::restore;
+pub(crate) use restore::{restore, restore_obstacle};
 pub(crate) use standby::Standby;
 pub use transfer::FetchedBackup;
 pub(crate) use transfer::has_backup;

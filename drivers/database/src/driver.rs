@@ -20,14 +20,14 @@ use scp_host::{
     supervisor::Supervised,
 };
 use scp_model::{
-    Epoch, Fact, NodeId, Op, ResourceId, Unit,
+    Epoch, Fact, NodeId, Op, ResourceId, Timestamp, Unit,
     database::{Activity, Engine, MemberHealth},
     endpoint::Endpoints,
     fact::{MemberFact, MemberRun},
     op::{EnsureMember, Role},
 };
 use scp_model::{
-    database::{Database, fetched::DatabaseDescription},
+    database::{Database, fetched::DatabaseDescription, upgrade::Period},
     keys::KeyName,
 };
 use scp_sandbox::Sandboxes;
@@ -38,7 +38,7 @@ use tokio::{
 };
 
 use crate::{
-    backup::{ArchiveListing, BackupNodes, FetchedBackup, Vaults, has_backup, vault},
+    backup::{ArchiveListing, BackupNodes, FetchedBackup, Vaults, has_backup, restore_obstacle, vault},
     engine,
     lease::Lease,
     member::{MemberThread, Tells},
@@ -149,6 +149,21 @@ impl Databases {
     /// Whether a server that is up has a full backup of the database.
     pub async fn has_backup(&self, id: ResourceId, spec: &Database) -> bool {
         has_backup(self.vaults(), id, spec).await
+    }
+
+    /// Counts the database's backup files that the city would lose with a node.
+    pub async fn backups_only_on(&self, node: NodeId, id: ResourceId, spec: &Database) -> io::Result<usize> {
+        self.vaults().count_only_on(node, id, spec.period()).await
+    }
+
+    /// Why the database's backups cannot restore a moment. `None` if they may, or a server does not answer.
+    pub async fn restore_obstacle(
+        &self,
+        id: ResourceId,
+        period: Period,
+        to: Option<Timestamp>,
+    ) -> Option<String> {
+        restore_obstacle(&self.vaults(), id, period, to).await
     }
 
     /// Prepares this node for the backup files of a lost database, under the id `files`.

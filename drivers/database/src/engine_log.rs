@@ -7,21 +7,27 @@
 //! The member's own disk is no place for it: the log is needed most when that disk is full or fails.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Seek},
     os::unix::fs::{MetadataExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
 };
 
 use rustix::fs::{FallocateFlags, fallocate};
-use scp_host::{file::write_private, keys::Keyring};
+use scp_host::{
+    file::{create_private, write_private},
+    keys::Keyring,
+};
 use scp_model::keys::{KeyName, Wrapped};
 
-use crate::engine::read_end;
+use crate::engine::{after_hole, read_end};
 
 const BYTES_MAX: u64 = 16 << 20;
 /// Space reserved for the log. At least half of it is available when the disk fills up: some ten thousand
 /// lines.
 const RESERVED_BYTES: u64 = 8 << 20;
+/// With less space than this, a log may have lost a line.
+const SPACE_BYTES_MIN: u64 = 1 << 20;
 /// The unit of `st_blocks`.
 const SECTOR_BYTES: u64 = 512;
 
@@ -72,13 +78,10 @@ impl Private<'_> {
     }
 }
 
-/// Frees the start of a log in memory. Its length stays, so readers keep their offsets.
-fn trim(log: &fs::File, seen: &fs::Metadata) -> io::Result<()> {
-    if seen.blocks() * SECTOR_BYTES > 2 * IN_MEMORY_BYTES {
-        let start = seen.len().saturating_sub(IN_MEMORY_BYTES).max(1);
-        fallocate(log, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, start)?;
-    }
-    Ok(())
+/// Frees the start of a log. Its length stays, so readers keep their offsets.
+fn punch_start(log: &fs::File, length: u64) -> io::Result<()> {
+    let bytes = length.saturating_sub(IN_MEMORY_BYTES).max(1);
+    Ok(fallocate(log, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, bytes)?)
 }
 
 /// Rotates a large log to `NAME.log.1`, and preallocates disk space for the next lines.
@@ -90,34 +93,44 @@ pub(crate) fn maintain(log: &Path) -> io::Result<()> {
         let _ = private(&log.with_extension("log.1"));
         private(log)?;
     }
-    let open = || fs::File::options().write(true).open(log);
+    let mut file = fs::File::options().read(true).write(true).open(log)?;
     if log.is_symlink() {
-        return trim(&open()?, &seen);
+        let is_large = seen.blocks() * SECTOR_BYTES > 2 * IN_MEMORY_BYTES;
+        return if is_large { punch_start(&file, seen.len()) } else { Ok(()) };
     }
-    if seen.len() > BYTES_MAX {
-        let copied = fs::copy(log, log.with_extension("log.1"))?;
-        remove_start(&open()?, (copied - 1) / seen.blksize() * seen.blksize())?;
-    } else if seen.blocks() * SECTOR_BYTES < seen.len() + RESERVED_BYTES / 2 {
+    let start = after_hole(&file, 0);
+    let bytes = seen.len().saturating_sub(start);
+    if bytes > BYTES_MAX {
+        file.seek(io::SeekFrom::Start(start))?;
+        let end = start + io::copy(&mut file, &mut create_private(&log.with_extension("log.1"))?)?;
+        // Only ext4 and XFS can remove the start. A truncation would lose what was appended since the copy.
+        fallocate(&file, FallocateFlags::COLLAPSE_RANGE, 0, (end - 1) / seen.blksize() * seen.blksize())
+            .or_else(|_| punch_start(&file, end))?;
+    } else if seen.blocks() * SECTOR_BYTES < bytes + RESERVED_BYTES / 2 {
         // Ignore errors: on a full disk, the space that is already reserved remains.
-        let _ = fallocate(open()?, FallocateFlags::KEEP_SIZE, seen.len(), RESERVED_BYTES);
+        let _ = fallocate(file, FallocateFlags::KEEP_SIZE, seen.len(), RESERVED_BYTES);
     }
     Ok(())
 }
 
-/// Removes the start of a log. On ext4 and XFS, what was appended since the copy is kept; other file systems
-/// lose it.
-fn remove_start(log: &fs::File, bytes: u64) -> io::Result<()> {
-    fallocate(log, FallocateFlags::COLLAPSE_RANGE, 0, bytes).or_else(|_| log.set_len(0))
+/// Whether the engine can append to a log, in its reserve or in free space.
+pub(crate) fn has_space(log: &fs::File, seen: &fs::Metadata) -> io::Result<bool> {
+    if seen.blocks() * SECTOR_BYTES >= seen.len() + SPACE_BYTES_MIN {
+        return Ok(true);
+    }
+    let disk = rustix::fs::fstatvfs(log)?;
+    // A file system in memory that has no limit reports no blocks.
+    Ok(disk.f_blocks == 0 || disk.f_bavail * disk.f_frsize >= SPACE_BYTES_MIN)
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::{io::Write, process::Command};
 
     use super::*;
 
     /// Runs the test on a small ext4 file system.
-    fn on_ext4(test: impl FnOnce(&Path)) {
+    pub(crate) fn on_ext4(test: impl FnOnce(&Path)) {
         let dir = tempfile::tempdir().unwrap();
         let script = "mkdir root && mke2fs -q -t ext4 -m 0 -b 4096 image 64M && mount -o loop image root";
         assert!(Command::new("sh").args(["-c", script]).current_dir(&dir).status().unwrap().success());

@@ -212,7 +212,7 @@ impl Custody {
 /// with the same shares, so that shares do not pile up on disks.
 #[derive(Default)]
 pub struct Dealer {
-    attempt: Option<Attempt>,
+    attempts: Vec<Attempt>,
 }
 
 struct Attempt {
@@ -258,7 +258,8 @@ impl Dealer {
         if let Some(dealing) = view.keys.dealing.as_ref().filter(|dealing| known.of(dealing).is_some()) {
             custody.shares.erase_before(dealing)?;
         }
-        let last = self.attempt.take();
+        let generation = view.keys.dealing.as_ref().map_or(0, |dealing| dealing.generation);
+        self.attempts.retain(|it| it.plan.generation > generation);
         let is_due = |plan: &Plan| match &view.keys.dealing {
             None => view.is_leader,
             Some(dealing) => {
@@ -267,20 +268,28 @@ impl Dealer {
                 (is_lost || is_outdated) && known.of(dealing).is_some()
             }
         };
-        let Some(plan) = Plan::of(&view).filter(is_due) else { return Ok(()) };
-        let Attempt { dealing, shares, .. } =
-            &*self.attempt.insert(match last.filter(|it| it.plan == plan) {
-                Some(last) => last,
-                None => Attempt::new(plan, &view.keys, &known)?,
-            });
-        let mut sending = Vec::new();
-        for (node, value) in shares {
-            let (node, generation, check) = (*node, dealing.generation, dealing.check);
-            let sent = city.send_share(node, Share { generation, check, value: value.clone() });
-            sending.push(async move { sent.await.map_err(|why| Error::NotStored { node, why }) });
+        // A server that does not store its share counts as down, and its error is still returned. The others
+        // get another secret, because that share may have been stored after all.
+        let (mut usable, mut outcome) = (view.clone(), Ok(()));
+        while let Some(plan) = Plan::of(&usable).filter(is_due) {
+            let index = self.attempts.iter().position(|it| it.plan == plan).unwrap_or(self.attempts.len());
+            if index == self.attempts.len() {
+                self.attempts.push(Attempt::new(plan, &view.keys, &known)?);
+            }
+            let Attempt { dealing, shares, .. } = &self.attempts[index];
+            let mut sending = Vec::new();
+            for (node, value) in shares {
+                let (node, generation, check) = (*node, dealing.generation, dealing.check);
+                let sent = city.send_share(node, Share { generation, check, value: value.clone() });
+                sending.push(async move { sent.await.map_err(|why| (node, why)) });
+            }
+            let Some((node, why)) = join_all(sending).await.into_iter().find_map(Result::err) else {
+                let deal = Command::DealSecret(Box::new(DealSecret { dealer: me, dealing: dealing.clone() }));
+                return city.commit(deal).await.map_err(Error::NotCommitted).and(outcome);
+            };
+            usable.up.remove(&node);
+            outcome = Err(Error::NotStored { node, why });
         }
-        join_all(sending).await.into_iter().collect::<Result<(), Error>>()?;
-        let deal = DealSecret { dealer: me, dealing: dealing.clone() };
-        city.commit(Command::DealSecret(Box::new(deal))).await.map_err(Error::NotCommitted)
+        outcome
     }
 }

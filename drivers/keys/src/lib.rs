@@ -14,6 +14,7 @@
 //! # Failure paths
 //! - A share is lost or damaged: its server reports that, unlocks with the others' help, and deals again.
 //! - Too few shares are left and no server is unlocked: the city stays locked until somebody enters the recovery code.
+//! - A server cannot store its share: the secret is dealt without it, and again once it can.
 //! - Too few servers are up for shares that survive a loss: the current dealing stays.
 //!
 //! # Caveats

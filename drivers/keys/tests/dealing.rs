@@ -397,3 +397,20 @@ fn a_server_knows_what_is_wrong_with_its_share() {
     fs::create_dir(&file).unwrap();
     assert!(fault(me).unwrap().starts_with("unreadable"));
 }
+
+#[test]
+fn a_server_that_cannot_store_its_share_is_left_out_while_enough_others_can() {
+    let mut simulation = Simulation::new(0);
+    (0..3).for_each(|_| simulation.model().join());
+    simulation.heal();
+    let next = simulation.model().dealing().unwrap().generation + 1;
+    for failing in [4, 3] {
+        simulation.model().running.remove(&NodeId(failing));
+        simulation.model().replace_code();
+        (0..3).for_each(|_| simulation.round(NodeId(1)));
+        let dealing = simulation.model().dealing().unwrap();
+        assert_eq!((dealing.generation, dealing.holders.len()), (next, 3));
+        simulation.check_disks();
+    }
+    simulation.heal();
+}

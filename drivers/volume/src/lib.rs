@@ -46,7 +46,7 @@ pub mod store;
 mod write;
 
 pub use driver::{Config, Volumes};
-pub use native::Native;
+pub use native::{Native, scrub_unpacked};
 pub use nbd::{checksums::Checksums, map::Allocation};
 pub use paths::Paths;
 pub use read::{FrozenVolume, Lineage, Region, SEGMENT_BYTES, Segment, SegmentMap};

@@ -5,7 +5,8 @@
 //!   voters;
 //! - while no other voter holds the city key: without that key no node can join, and no certificate is
 //!   renewed;
-//! - while too few other nodes hold a share of the secret for encryption at rest.
+//! - while too few other nodes hold a share of the secret for encryption at rest;
+//! - while it has backup files of a database that no other node has.
 //!
 //! Where possible, these conditions clear within seconds: other voters are chosen, and a new voter fetches the
 //! key. A node that is down has neither vote nor key to lose; `RemoveNode` with force is for such nodes.
@@ -14,7 +15,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use scp_model::{NodeId, Rejection, Subject, node::Node};
+use scp_database::Databases;
+use scp_model::{
+    Kind, NodeId, Rejection, Subject, database::Database, holding::Holding, node::Node, outside::CopyContent,
+    resource::Of,
+};
 use scp_state::State;
 
 use crate::{
@@ -48,6 +53,45 @@ pub async fn refused(proposer: &Proposer, issuer: &Issuer, node: NodeId) -> Opti
     }
     let state = "the only one that is known to hold the city key; another voter is about to fetch it".into();
     Some(Rejection::WrongState { subject: Subject::Node(node), state })
+}
+
+/// Refuses a removal that would lose backups of a database. The files are compared, because the state names a
+/// new holder before that has copied them.
+pub(crate) async fn check_backups(
+    state: &State,
+    databases: Option<&Databases>,
+    node: NodeId,
+) -> Result<(), Rejection> {
+    let Some(server) = state.nodes.get(&node).filter(|_| state.nodes.len() > 1) else { return Ok(()) };
+    let all: Vec<_> = state.resources_and_trash_of(Kind::Database).collect();
+    for database in all {
+        let (id, content) = (database.id, CopyContent::Holding(Holding::Backup(database.id)));
+        let holds = state.storage.databases.get(&id).is_some_and(|it| it.backup.holders.contains(&node))
+            || state
+                .outside_copies()
+                .any(|(_, it)| it.content == content && it.place.server().is_some_and(|at| at.0 == node));
+        let Some(spec) = Database::of(&database.spec).filter(|_| holds) else { continue };
+        let count = match databases {
+            Some(databases) => databases.backups_only_on(node, id, spec).await.ok(),
+            None => None,
+        };
+        let why = match count {
+            Some(0) => continue,
+            Some(_) if database.is_trashed() => format!(
+                "no other server has all of them. Purge the database, or restore it so that they are copied: scpctl trash restore {id}"
+            ),
+            Some(count) => format!(
+                "no other server has {count} of their files yet. Repeat this when they are copied; see scpctl db show {id}"
+            ),
+            None => format!(
+                "they cannot be listed from here. Run `scpctl leave` on that server. To give them up, switch it off, then: scpctl node remove {} --force",
+                server.profile.name
+            ),
+        };
+        let state = format!("needed for its backups of database {id}: {why}");
+        return Err(Rejection::WrongState { subject: Subject::Node(node), state });
+    }
+    Ok(())
 }
 
 /// Whether that node reports that it holds the city key.

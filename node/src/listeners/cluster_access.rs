@@ -130,10 +130,16 @@ impl Consensus for ClusterAccess {
         if let Some(why) = self.proposer.raft.stuck() {
             return Err(ClusterError::ReadOnly { why });
         }
-        if let Command::RemoveNode(RemoveNode { node, .. }) = proposal.command
-            && let Some(rejection) = removal::refused(&self.proposer, &self.issuer, node).await
-        {
-            return Ok(Answer { index: self.proposer.published.state().index, result: Err(rejection) });
+        if let Command::RemoveNode(RemoveNode { node, force }) = proposal.command {
+            let state = self.proposer.published.state();
+            let result = match removal::refused(&self.proposer, &self.issuer, node).await {
+                Some(rejection) => Err(rejection),
+                None if force => Ok(()),
+                None => removal::check_backups(&state, self.engines.databases.as_deref(), node).await,
+            };
+            if result.is_err() {
+                return Ok(Answer { index: state.index, result });
+            }
         }
         self.proposer.propose(proposal).await
     }

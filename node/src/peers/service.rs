@@ -266,6 +266,7 @@ impl Parts {
     async fn answer_peer(&self, from: NodeId, request: PeerRequest) -> Result<Bytes, Refusal> {
         let proposer = &self.admitter.proposer;
         let (raft, state) = (&proposer.raft, || proposer.published.state());
+        let apps = || self.engines.apps.as_ref().ok_or_else(|| not_found("this server has no mail queue"));
         let reply = match request {
             PeerRequest::Propose(it) => it.reply(&propose_here(raft, it.entry.clone()).await),
             PeerRequest::ProposeMany(it) => it.reply(&propose_many_here(raft, it.entries.clone()).await),
@@ -298,6 +299,8 @@ impl Parts {
             }
             PeerRequest::TakeSnapshot(it) => it.reply(&snapshots::answer(proposer, &self.engines, &it).await),
             PeerRequest::GetShutdownStage(it) => it.reply(&self.power.stage().borrow()),
+            PeerRequest::StoreMail(it) => it.reply(&apps()?.store_mail(from, &it).await.map_err(failed)?),
+            PeerRequest::RetainMail(it) => it.reply(&apps()?.retain_mail(from, &it).await.map_err(failed)?),
             PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
             PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
             PeerRequest::GetStanding(it) => {
@@ -329,6 +332,7 @@ impl Parts {
         let proposer = &self.admitter.proposer;
         audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now())
             .await
+            .inspect(|_| self.audit.iter().for_each(|it| it.gaps().acknowledge()))
             .map_err(failed)
     }
 
@@ -347,6 +351,10 @@ impl Parts {
     async fn mail_queue(&self) -> Result<(u64, Vec<scp_cluster::QueuedMail>), Refusal> {
         let Some(apps) = &self.engines.apps else { return Ok((0, Vec::new())) };
         apps.mail_queue().await.map_err(failed)
+    }
+
+    async fn restore_obstacle(&self, it: &scp_cluster::requests::CheckRestore) -> Option<String> {
+        self.engines.databases.as_ref()?.restore_obstacle(it.of, it.period, it.to).await
     }
 
     async fn stats_of(&self, vm: VmId) -> Result<VmStats, Refusal> {
@@ -373,6 +381,7 @@ impl Parts {
             NodeRequest::GetDatabaseActivity(it) => {
                 it.reply(&self.databases()?.activity(it.database).await.map_err(not_found)?)
             }
+            NodeRequest::CheckRestore(it) => it.reply(&self.restore_obstacle(&it).await),
             NodeRequest::GetAppServices(it) => it.reply(&self.app_services(it.key)),
             NodeRequest::GetAppLog(it) => it.reply(&self.app_log(&it).await),
             NodeRequest::GetMailQueue(it) => it.reply(&self.mail_queue().await?),
@@ -410,6 +419,7 @@ impl Parts {
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::GetBootId(it) => it.reply(&reboot::boot_id()),
             NodeRequest::RebootOnce(it) => it.reply(&reboot::once(proposer, &it.boot_id, it.vms).await),
+            NodeRequest::UpgradePackages(it) => it.reply(&crate::upgrade::step(&it).await),
             NodeRequest::ShutDown(it) => it.reply(&self.power.start_with_city(it.within_ms).await),
             NodeRequest::GetOldestAuditTime(it) => it.reply(&self.audit.as_ref().and_then(|it| it.oldest())),
             NodeRequest::CheckAudit(it) => it.reply(&self.check_audit().await?),

@@ -54,7 +54,7 @@ pub enum LifeError {
     Join(#[from] JoinError),
     #[error("the city does not let this server go: {0}")]
     Leave(Rejection),
-    #[error("this server has undelivered mail, which no other server has: {0} in its queue")]
+    #[error("this server has undelivered mail: {0} in its queue")]
     QueuedMail(u64),
     #[error("{why}")]
     NotRecovered { why: String, remedy: String },
@@ -334,8 +334,9 @@ impl Daemon {
     pub async fn leave(&self) -> Result<(), LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
-        leave::leave_unless_mail_waits(&member.proposer, &member.issuer, self.server.engines.apps.as_deref())
-            .await?;
+        let (apps, databases) =
+            (self.server.engines.apps.as_deref(), self.server.engines.databases.as_deref());
+        leave::leave_without_loss(&member.proposer, &member.issuer, apps, databases).await?;
         self.member.store(None);
         member.shutdown().await;
         if let Some(city) = &member.proposer.published.state().city {

@@ -45,7 +45,7 @@ use crate::{
     profile::{self, Profile},
     proposer::Proposer,
     renewal::Renewal,
-    scrub::ImageScrub,
+    scrub::{ImageAndCopyScrub, ImageScrub},
     serve,
     server::Server,
     server_checks,
@@ -292,7 +292,8 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         databases: start.server.engines.databases.clone(),
     });
     core.start_service(BackgroundBudget { published: proposer.published.clone(), applied_mib_s: None });
-    core.start_service(ImageScrub(start.server.images.clone()));
+    let scrub = ImageScrub(start.server.images.clone());
+    core.start_service(ImageAndCopyScrub(scrub, start.server.engines.volumes.clone()));
     crate::apps::start_acme(core);
     if let Some(history) = start.server.engines.history.clone() {
         core.start_service(Sampler::new(history, proposer.clone(), start.server.engines.clone()));

@@ -40,3 +40,27 @@ impl Service for ImageScrub {
         tokio::time::sleep(INTERVAL).await;
     }
 }
+
+/// [`ImageScrub`], followed by the unpacked copies that the clones of qcow2 images read.
+pub(crate) struct ImageAndCopyScrub(pub(crate) ImageScrub, pub(crate) Option<Arc<scp_volume::Volumes>>);
+
+impl Service for ImageAndCopyScrub {
+    const NAME: &str = ImageScrub::NAME;
+    const RETRY: Duration = ImageScrub::RETRY;
+    const DEADLINE: Duration = INTERVAL;
+
+    async fn ready(&mut self) {
+        self.0.ready().await;
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        self.0.reconcile().await?;
+        let (images, Some(volumes)) = (self.0.0.clone(), self.1.clone()) else { return Ok(()) };
+        let scrub = move || scp_volume::scrub_unpacked(volumes.paths(), &images.bases());
+        Ok(tokio::task::spawn_blocking(scrub).await??)
+    }
+
+    async fn wait(&mut self) {
+        self.0.wait().await;
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_cluster::probe::{HttpCheck, Target};
 use scp_model::{
-    Kind, ResourceId, ResourceKey, Timestamp,
+    Kind, Level, ResourceId, ResourceKey, Timestamp, Unit,
     app::{HealthKind, InstanceKey, Program},
     backup::BackupSchedule,
     database::{Database, MemberPhase},
@@ -117,6 +117,16 @@ fn application_probes(
         (node, Target::Router { port: settings.https_port, address }),
         (node, Target::Application { pool: pool_name(app.resource.key()), http }),
     ])
+}
+
+/// Plans probes of all routers, for as long as one that is behind could reach an instance of a former release.
+pub(crate) fn routers(state: &State, app: ResourceId) -> Option<Vec<Probe>> {
+    let status = state.app(app).filter(|_| state.level >= Level::FOURTH)?.status;
+    let live = status.live?;
+    let mut evicted = state.nodes_up().flat_map(|node| state.evictions_on(node.id));
+    let has_former = status.instances.values().any(|it| it.is_web() && it.release < live)
+        || evicted.any(|it| matches!(it.unit, Unit::Instance(key) if key.app == app));
+    has_former.then(|| state.nodes_up().map(|node| (node.id, Target::Release { app, live })).collect())
 }
 
 fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Service> {

@@ -71,7 +71,11 @@ pub(crate) async fn probe_vm(
 
 async fn probe_resource(call: &Call, kind: Kind, name: &str, query: &v1::OneQuery) -> Answer {
     let key = call.find_resource(kind, name, query.project.as_deref())?.key();
-    probe(call, plan::resource(&call.state, key, call.cluster().now())).await
+    let mut service = plan::resource(&call.state, key, call.cluster().now());
+    if let Some(Service { kind: v1::ServiceKind::Application, probes: Ok(probes), .. }) = &mut service {
+        probes.extend(plan::routers(&call.state, key.id).unwrap_or_default());
+    }
+    probe(call, service).await
 }
 
 async fn probe(call: &Call, service: Option<Service>) -> Answer {

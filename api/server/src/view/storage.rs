@@ -94,9 +94,8 @@ fn member_waits_for(state: &State, id: ResourceId, names: Names) -> String {
 /// The node that serves an exported volume now.
 pub(crate) fn iscsi_server(state: &State, export: &IscsiExport) -> Option<NodeId> {
     let has_head = |node: &NodeId| state.grant(Unit::Head(export.volume), *node).is_some();
-    state
-        .server_of(export.volume)
-        .filter(|node| has_head(node) && state.nodes.get(node).is_some_and(Node::is_up))
+    let serves = |node: &Node| node.is_up() && !node.app_support.unserved.contains(&export.volume);
+    state.server_of(export.volume).filter(|node| has_head(node) && state.nodes.get(node).is_some_and(serves))
 }
 
 /// What has to happen before a replica can be removed.

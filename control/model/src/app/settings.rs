@@ -258,6 +258,9 @@ pub struct AppSupport {
     /// The node's instances that run programs or libraries which a package update has replaced.
     #[serde(default, with = "Since::<4>")]
     pub outdated: BTreeSet<Epoch>,
+    /// The shares and exported volumes whose server the node has recently been unable to start.
+    #[serde(default, with = "Since::<4>")]
+    pub unserved: BTreeSet<ResourceId>,
 }
 
 impl AppSupport {

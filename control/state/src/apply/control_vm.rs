@@ -34,7 +34,8 @@ const SHUTDOWN_TIMEOUT_S_MAX: u32 = 24 * 3600;
 impl Effect for ControlVm {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let vm = change.state.known_vm(self.vm)?.clone();
-        if vm.is_deleting() {
+        // A deletion may be waiting for the guest to shut down.
+        if vm.is_deleting() && self.action != VmAction::PowerOff {
             return Err(wrong_state(&vm, "being deleted"));
         }
         // Allow a rebuilt city to restore the firmware of a locked VM, because the VM is restored with its

@@ -243,6 +243,13 @@ impl Catalog {
         self.of_kind("log-").filter(is_needed).filter(|log| files.insert(file_of(log))).collect()
     }
 
+    /// Counts the unexpired files among `names` that this catalog lacks.
+    pub(super) fn count_lacking(&self, names: BTreeSet<String>, now: Timestamp, current: Period) -> usize {
+        let all = Self { names: &self.names | &names };
+        let expired = all.expired(now, current);
+        names.into_iter().filter(|it| !self.names.contains(it) && !expired.contains(it.as_str())).count()
+    }
+
     /// The files that no restore within the retention needs. The checkpoints of periods before `current`
     /// stay, because each proves its period's end.
     pub(super) fn expired(&self, now: Timestamp, current: Period) -> BTreeSet<&str> {
@@ -401,5 +408,14 @@ pub(super) mod tests {
             all.expired(minute(62), Period::default()).into_iter().map(time_of).collect::<Vec<_>>(),
             [minute(1), minute(3)]
         );
+    }
+
+    #[test]
+    fn a_new_holder_lacks_the_history_until_that_has_expired() {
+        let lacking = |now| {
+            let old = catalog(&[full(10, 5), log(12, 5, 8), full(DAY, 8)]);
+            catalog(&[full(DAY, 8)]).count_lacking(old.names, minute(now), Period::default())
+        };
+        assert_eq!([2 * DAY, 9 * DAY].map(lacking), [3, 0]);
     }
 }

@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use scp_host::program::{self, Limit};
-use scp_model::{Digest, NodeId, ResourceId, endpoint::NodeAddress};
+use scp_model::{Digest, NodeId, ResourceId, database::upgrade::Period, endpoint::NodeAddress};
 use sha2::{Digest as _, Sha256};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -20,7 +20,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{catalog::Catalog, request_archive, sealed, vault};
+use super::{catalog::Catalog, keep::now, request_archive, sealed, vault};
 use crate::paced::Paced;
 use crate::reach::{Stream, Way};
 use crate::secrets::BackupKeys;
@@ -201,6 +201,28 @@ impl Vaults {
             }
         }
         found
+    }
+
+    /// The names of the files on all nodes that are up; `None` unless each of them answers.
+    pub(super) async fn complete_catalog(&self, id: ResourceId) -> Option<Catalog> {
+        let up = self.nodes.borrow().up.clone();
+        let listed = try_join_all(up.into_iter().map(|place| self.list(place, id)));
+        Some(union(&timeout(HINTED_WITHIN, listed).await.ok()?.ok()?))
+    }
+
+    /// Counts the unexpired files of a node that no other responding node has.
+    pub(crate) async fn count_only_on(
+        &self,
+        node: NodeId,
+        id: ResourceId,
+        period: Period,
+    ) -> io::Result<usize> {
+        let mut others = self.nodes.borrow().up.clone();
+        let index = others.iter().position(|it| it.node == node).ok_or(io::ErrorKind::HostUnreachable)?;
+        // List this node first, so that a file that is being stored has time to reach the other holder.
+        let own = timeout(HINTED_WITHIN, self.list(others.remove(index), id)).await??;
+        let listed = join_all(others.into_iter().map(|it| timeout(HINTED_WITHIN, self.list(it, id)))).await;
+        Ok(union(listed.iter().flatten().flatten()).count_lacking(own.names, now(), period))
     }
 
     pub(super) async fn put(

@@ -3,8 +3,8 @@
 use std::{fs, io, path::Path};
 
 use scp_model::{
-    Timestamp,
-    database::{Restore, fetched::RESTORE_REFUSED as REFUSED},
+    ResourceId, Timestamp,
+    database::{Restore, fetched::RESTORE_REFUSED as REFUSED, upgrade::Period},
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::net::UnixStream;
@@ -88,12 +88,35 @@ pub(super) fn text(at: Timestamp) -> String {
     at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
 }
 
+/// Why the names of the backup files already rule a restore out, before its database is created.
+pub(crate) async fn restore_obstacle(
+    vaults: &Vaults,
+    of: ResourceId,
+    period: Period,
+    to: Option<Timestamp>,
+) -> Option<String> {
+    let catalog = vaults.complete_catalog(of).await?.within(period);
+    let (why, nearest) = explain(to, &catalog, catalog.plan(to).err()?).ok()?;
+    Some(format!("{why}. Restore the nearest moment: scpctl db restore {of} --to {nearest}"))
+}
+
 fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
-    let is_recent = from.to.is_some_and(|to| may_yet_be_archived(to, catalog, now()));
+    match explain(from.to, catalog, why) {
+        Ok((why, nearest)) => io::Error::other(format!(
+            "{REFUSED}: {why}. Delete this database, and restore the nearest moment: scpctl db restore {} --to {nearest}",
+            from.of
+        )),
+        Err(awaited) => io::Error::other(awaited),
+    }
+}
+
+/// The reason for a refusal and the nearest restorable moment, or what the restore should wait for.
+fn explain(to: Option<Timestamp>, catalog: &Catalog, why: Refusal) -> Result<(String, String), &'static str> {
+    let is_recent = to.is_some_and(|to| may_yet_be_archived(to, catalog, now()));
     let (why, nearest) = match why {
-        Refusal::NoBackup => return io::Error::other("no server that is up has a backup of it"),
+        Refusal::NoBackup => return Err("no server that is up has a backup of it"),
         Refusal::PastEnd { .. } if is_recent => {
-            return io::Error::other("waiting for the log of that moment to be archived");
+            return Err("waiting for the log of that moment to be archived");
         }
         Refusal::PastEnd { last } => (format!("end at {}", text(last)), last),
         Refusal::TooEarly { first } => (format!("start at {}", text(first)), first),
@@ -104,12 +127,7 @@ fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
             (format!("have a gap from {}{end}", text(last)), nearest)
         }
     };
-    io::Error::other(format!(
-        "{REFUSED}: the backups on the servers that are up {why}. Delete this database, and restore the nearest moment: \
-         scpctl db restore {} --to {}",
-        from.of,
-        text(nearest)
-    ))
+    Ok((format!("the backups on the servers that are up {why}"), text(nearest)))
 }
 
 /// Whether to wait for the log up to `to`. After large statements the archive can be many minutes behind, so

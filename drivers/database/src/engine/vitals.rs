@@ -69,6 +69,13 @@ impl Vitals {
         })
     }
 
+    /// Whether the engine provably does nothing for a second.
+    pub(crate) async fn is_idle(&self) -> bool {
+        let before = self.sample();
+        sleep(SAMPLE_INTERVAL).await;
+        self.sample().zip(before).is_some_and(|(now, before)| !now.shows_work_since(&before))
+    }
+
     /// Waits for `work` as long as the engine makes progress, but at most `limit`. Progress is not sampled if
     /// the work ends within a second.
     pub(crate) async fn while_working<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {

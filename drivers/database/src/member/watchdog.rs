@@ -1,7 +1,8 @@
 //! Kills a hung engine, so that the member starts it again. To the database that is a crash, which costs no acknowledged commit.
 //!
 //! A slow engine must never be killed, as [`scp_host::watchdog`] would in the end: it would start its replay over, for ever.
-//! An engine is hung only if its main thread, which does little but accept connections, does not even run while connections wait.
+//! An engine is hung only if its main thread, which does little but accept connections, does not even run while connections wait;
+//! or if it leaves the platform's queries unanswered for minutes, and uses neither a processor nor its disk.
 //!
 //! The watchdog is a task of its own, because a member can be waiting for the engine without a limit.
 
@@ -25,6 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of failed checks after which an engine counts as hung, late enough that a failover comes first.
 /// Checks are counted instead of time, so that a stall of the whole server counts once.
 const HUNG_AFTER_CHECKS: u32 = 4;
+/// Interval between checks for a deadlock. It is longer, because the evidence is weaker.
+const DEADLOCK_INTERVAL: Duration = Duration::from_secs(40);
 
 /// Task that watches an engine until it is dropped.
 pub(super) struct Watchdog(AbortHandle);
@@ -39,7 +42,10 @@ impl Watchdog {
     pub(super) fn start(engine: Arc<dyn Engine>, site: Site, kind: database::Engine) -> Self {
         let watch = async move {
             loop {
-                until_hung(|| inspect(&*engine, &site, kind)).await;
+                tokio::select! {
+                    () = until_hung(INTERVAL, || inspect(&*engine, &site, kind)) => {}
+                    () = until_hung(DEADLOCK_INTERVAL, || find_deadlocked(&*engine, &site)) => {}
+                }
                 tracing::warn!(database = %site.database, "a hung engine is killed");
                 if let Err(error) = site.end(&[]).await {
                     tracing::warn!(database = %site.database, %error, "a hung engine did not end");
@@ -89,8 +95,30 @@ async fn inspect(engine: &dyn Engine, site: &Site, kind: database::Engine) -> Op
     }
 }
 
-async fn until_hung<F: Future<Output = Option<Progress>>>(mut inspect: impl FnMut() -> F) {
-    let (mut last, mut checks, mut ticks) = (None, 0, interval(INTERVAL));
+/// Returns the engine's process if it neither answers a query nor works.
+async fn find_deadlocked(engine: &dyn Engine, site: &Site) -> Option<Pid> {
+    let pid = process::find(&site.pid)?;
+    let is_silent = timeout(TIMEOUT, engine.transactions()).await.is_err();
+    (is_silent && site.vitals().is_idle().await && !is_own_session_waiting(pid)).then_some(pid)
+}
+
+/// Whether a session of the platform waits for a lock or a replica, as PostgreSQL's process titles show. Queries
+/// queue behind that session. MariaDB's client replaces it instead.
+fn is_own_session_waiting(engine: Pid) -> bool {
+    let processes = scp_sandbox::Group::of(engine).map(|it| it.processes()).unwrap_or_default();
+    let title = |pid: Pid| fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok();
+    processes
+        .into_iter()
+        .filter_map(title)
+        .any(|it| it.starts_with("postgres: scp ") && it.contains(" waiting"))
+}
+
+/// Returns when consecutive checks have found the same symptom.
+async fn until_hung<T: PartialEq, F: Future<Output = Option<T>>>(
+    period: Duration,
+    mut inspect: impl FnMut() -> F,
+) {
+    let (mut last, mut checks, mut ticks) = (None, 0, interval(period));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while checks < HUNG_AFTER_CHECKS {
         ticks.tick().await;
@@ -112,7 +140,7 @@ mod tests {
         let slow = [1, 1, 1, 2, 2, 2, 3].map(Some);
         let seen = [&slow[..], &[None; 5], &[Some(3); 4], &[None]].concat();
         let mut seen = seen.into_iter().map(|switches| Some(Progress { pid, switches: switches? }));
-        until_hung(|| ready(seen.next().expect("it has ended by then"))).await;
+        until_hung(INTERVAL, || ready(seen.next().expect("it has ended by then"))).await;
         assert_eq!(seen.count(), 1);
     }
 }

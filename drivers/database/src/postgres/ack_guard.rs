@@ -7,7 +7,8 @@
 //! So the log's new lines are read on the primary's server before every answer passes. A client whose warning is only there is
 //! disconnected and never learns an outcome.
 //!
-//! Caveat: the line is lost if the log's disk is full and its [reserve](crate::engine_log) is used up.
+//! The guard fails closed: no answer passes while the log has [no space](crate::engine_log), and sessions that await one end if lines were
+//! removed before they were read.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +25,12 @@ use regex::bytes::Regex;
 use scp_host::{file::found, lock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::{engine::Site, paths::running, reach::Stream};
+use crate::{
+    engine::{Site, after_hole},
+    engine_log,
+    paths::running,
+    reach::Stream,
+};
 
 /// Prefix of log lines: the time, and for a session its client's address and port.
 pub(super) const LOG_LINE_PREFIX: &str = "%m %q%r ";
@@ -32,6 +38,8 @@ pub(super) const LOG_LINE_PREFIX: &str = "%m %q%r ";
 const LOG_LINK: &str = "ack-guard-log";
 /// The field by which the proxy recognises the warning about a cancelled wait for a replica.
 const WARNING_FIELD: &[u8] = b"\0RSyncRepWaitForLSN\0";
+/// The message `ReadyForQuery`, without its last byte.
+const READY: &[u8] = b"Z\0\0\0\x05";
 /// Maximum length of a log line that is read. A logged statement can be of any length.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
@@ -64,7 +72,8 @@ pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Resul
     logs.insert(path, Arc::downgrade(&log));
     // Clear any stale entry, because an earlier connection may have used the same port.
     lock(&log).cancelled()?.remove(&port);
-    Ok(Box::new(Guarded { engine, log, port }))
+    let losses = lock(&log).losses;
+    Ok(Box::new(Guarded { engine, log, port, losses, is_idle: false }))
 }
 
 struct Log {
@@ -75,18 +84,31 @@ struct Log {
     offset: u64,
     /// The ports of the connections whose wait for a replica was cancelled.
     cancelled: BTreeSet<u16>,
+    /// How often lines may have been lost.
+    losses: u64,
 }
 
 impl Log {
     fn open(path: &Path) -> io::Result<Self> {
         let file = fs::File::open(path)?;
         let offset = file.metadata()?.len();
-        Ok(Self { file, rotated: path.with_extension("log.1"), offset, cancelled: BTreeSet::new() })
+        Ok(Self {
+            file,
+            rotated: path.with_extension("log.1"),
+            offset,
+            cancelled: BTreeSet::new(),
+            losses: 0,
+        })
     }
 
-    /// Brings [`Self::cancelled`] up to date. It takes one system call while nothing is logged.
+    /// Brings [`Self::cancelled`] up to date. It takes at most two system calls while nothing is logged.
     fn cancelled(&mut self) -> io::Result<&mut BTreeSet<u16>> {
-        let length = self.file.metadata()?.len();
+        let seen = self.file.metadata()?;
+        if !engine_log::has_space(&self.file, &seen)? {
+            self.losses += 1;
+            return Err(io::Error::other("the disk of the engine's log is full"));
+        }
+        let length = seen.len();
         if length < self.offset {
             if let Ok(rotated) = fs::File::open(&self.rotated) {
                 scan(&rotated, self.offset, &mut self.cancelled)?;
@@ -94,7 +116,13 @@ impl Log {
             self.offset = 0;
         }
         if length > self.offset {
-            self.offset = scan(&self.file, self.offset, &mut self.cancelled)?;
+            let end = scan(&self.file, self.offset, &mut self.cancelled)?;
+            if self.file.metadata()?.len() < self.offset {
+                // The log was rotated during the scan.
+                return self.cancelled();
+            }
+            self.losses += u64::from(after_hole(&self.file, self.offset) > self.offset);
+            self.offset = end;
         }
         Ok(&mut self.cancelled)
     }
@@ -102,7 +130,7 @@ impl Log {
 
 /// Adds the ports of the warnings from `offset` on. Returns the offset after the last complete line.
 fn scan(mut file: &fs::File, mut offset: u64, ports: &mut BTreeSet<u16>) -> io::Result<u64> {
-    offset = crate::engine::after_hole(file, offset);
+    offset = after_hole(file, offset);
     file.seek(SeekFrom::Start(offset))?;
     let (mut lines, mut line) = (BufReader::new(file), Vec::new());
     loop {
@@ -122,11 +150,30 @@ struct Guarded {
     engine: Box<dyn Stream>,
     log: Arc<Mutex<Log>>,
     port: u16,
+    /// [`Log::losses`] when the session was last idle.
+    losses: u64,
+    /// Whether the engine has reported that it is ready, and has received nothing since.
+    is_idle: bool,
 }
 
 impl Guarded {
-    fn check(&self, answer: &[u8]) -> io::Result<()> {
-        let is_cancelled = lock(&self.log).cancelled()?.contains(&self.port);
+    /// Disregards the lines that were lost while the session had no commit in progress.
+    fn begin_request(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.is_idle) {
+            let mut log = lock(&self.log);
+            log.cancelled()?;
+            self.losses = log.losses;
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, answer: &[u8]) -> io::Result<()> {
+        self.is_idle = answer.split_last().is_some_and(|(_, rest)| rest.ends_with(READY));
+        let mut log = lock(&self.log);
+        let is_cancelled = log.cancelled()?.contains(&self.port);
+        if log.losses != self.losses {
+            return Err(io::Error::other("the engine's log has lost lines"));
+        }
         // Let a response with the warning through: the proxy then ends the session and tells the client why.
         if is_cancelled && !answer.windows(WARNING_FIELD.len()).any(|bytes| bytes == WARNING_FIELD) {
             return Err(io::Error::other("a commit's wait for a replica was cancelled"));
@@ -157,6 +204,7 @@ impl AsyncWrite for Guarded {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.begin_request()?;
         Pin::new(&mut self.engine).poll_write(context, bytes)
     }
 
@@ -192,5 +240,42 @@ mod tests {
         engine.set_len(0).unwrap();
         write!(engine, "{}", line(4)).unwrap();
         assert_eq!(*log.cancelled().unwrap(), BTreeSet::from([2, 3, 4]));
+    }
+
+    fn session(path: &Path) -> Guarded {
+        let log = Arc::new(Mutex::new(Log::open(path).unwrap()));
+        Guarded { engine: Box::new(tokio::io::duplex(1).0), log, port: 1, losses: 0, is_idle: false }
+    }
+
+    #[test]
+    fn no_answer_passes_once_the_log_has_used_up_its_reserve() {
+        engine_log::tests::on_ext4(|root| {
+            let path = root.join("engine.log");
+            let fill = |path: &Path| {
+                let mut file = fs::File::options().create(true).append(true).open(path).unwrap();
+                while file.write_all(&[b'x'; 4096]).is_ok() {}
+            };
+            fs::write(&path, "").and_then(|()| engine_log::maintain(&path)).unwrap();
+            let mut session = session(&path);
+            fill(&root.join("other"));
+            session.check(b"").unwrap();
+            fill(&path);
+            session.check(b"").unwrap_err();
+        });
+    }
+
+    #[test]
+    fn a_rotation_on_tmpfs_keeps_the_last_lines_and_ends_sessions_that_missed_others() {
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let path = dir.path().join("engine.log");
+        let mut engine = fs::File::create(&path).unwrap();
+        let (behind, mut idle) = (session(&path), session(&path));
+        idle.check(&[READY, b"I"].concat()).unwrap();
+        engine.write_all(&vec![b'x'; 17 << 20]).unwrap();
+        let current = session(&path);
+        engine.write_all(b"last\n").and_then(|()| engine_log::maintain(&path)).unwrap();
+        assert_eq!(crate::engine::read_end(&path, 5).unwrap(), b"last\n");
+        let passes = |mut it: Guarded| it.begin_request().and_then(|()| it.check(b"")).is_ok();
+        assert_eq!([behind, idle, current].map(passes), [false, true, true]);
     }
 }

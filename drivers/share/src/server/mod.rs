@@ -259,6 +259,11 @@ impl Shares {
         self.server_files(volume).remove(&share_namespace(volume), UNMOUNT_TIMEOUT).await
     }
 
+    /// Whether the share's server runs, or is still checking its file system.
+    pub fn is_running(&self, volume: ResourceId) -> bool {
+        process::find(&self.server_files(volume).ganesha()).is_some()
+    }
+
     /// The size of the volume when the share's server started. A resize replaces the server.
     pub fn served_bytes(&self, volume: ResourceId) -> Option<u64> {
         self.server_files(volume).record().map(|record| record.size)

@@ -14,7 +14,7 @@
 //! # Assumptions
 //! - No other process writes into the directory. The scrub detects bit rot.
 
-mod boot;
+pub mod boot;
 mod convert;
 mod detect;
 mod fetch;
@@ -44,6 +44,7 @@ use tokio::sync::mpsc;
 
 pub use second_opinion::{SEARCH_PATH, installed};
 
+pub use self::scrub::overwrite_differences;
 use crate::{ChunkSource, Driver, DriverError};
 use store::{Kind, Store, disk_error};
 

@@ -121,7 +121,8 @@ fn rebuild_base(store: &Store, digest: Digest) -> io::Result<()> {
     store.place_base(intact, digest)
 }
 
-fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
+/// Repairs a file in place, so that its hard links and open descriptors see the repair.
+pub fn overwrite_differences(intact: &File, damaged: &Path) -> io::Result<()> {
     let (damaged, size) = (File::options().read(true).write(true).open(damaged)?, intact.metadata()?.len());
     let (mut right, mut found) = (vec![0; REPAIR_BLOCK_BYTES], vec![0; REPAIR_BLOCK_BYTES]);
     for offset in (0..size).step_by(REPAIR_BLOCK_BYTES) {

@@ -168,6 +168,7 @@ impl Conversion {
         let (paths, volume, place) = (&self.copies.paths, self.order.volume, place::dir_of_file(&self.dir()));
         // This can take minutes, for which the lock must not be held.
         image::raw(paths, &self.order)?;
+        let image_times = flatten::image_times(&self.dir());
         let turn = self.lock().await?;
         self.files().finish_switch()?;
         ensure_space(&place, fs::metadata(file_in(&place))?.blocks() * 512)?;
@@ -184,7 +185,7 @@ impl Conversion {
         self.copy(&source, &replica).await?;
         self.read_back(replica.store()).await?;
         if target.storage.flattens {
-            flatten::verify_image(&self.dir(), &self.order)?;
+            flatten::verify_copied(paths, &self.order, image_times)?;
         }
         for _ in 0..ROUNDS_MAX {
             self.copy_snapshots(&replica).await?;

@@ -3,26 +3,46 @@
 //! The file's header says whether it needs an image. The links to the image are removed when a file that needs none is started,
 //! which is after the switch is durable.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, time::SystemTime};
 
 use scp_drivers::disk::sync_dir;
-use scp_host::{
-    file::{found, ignore_missing},
-    program::{Limit, blocking},
-};
+use scp_host::file::{found, ignore_missing};
 use scp_model::op::EnsureReplica;
 use sha2::{Digest as _, Sha256};
 
 use super::{file_in, header_of, image, is_native};
 use crate::{copy::BASE, paths::Paths, stamp::BASE_LENGTH};
 
-/// Fails if the replica's base image is damaged, because its data would otherwise get valid checksums. This
-/// blocks while it reads.
-pub(crate) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> {
+/// When a replica's image and its unpacked copy were last written.
+pub(super) type ImageTimes = [Option<SystemTime>; 2];
+
+pub(super) fn image_times(dir: &Path) -> ImageTimes {
+    [BASE, image::UNPACKED].map(|name| fs::metadata(dir.join(name)).and_then(|it| it.modified()).ok())
+}
+
+/// Fails if the replica's base image was damaged at any time since `before`, because its data would otherwise
+/// get valid checksums. An unpacked copy is repaired for the next attempt. This blocks while it reads.
+pub(super) fn verify_copied(paths: &Paths, order: &EnsureReplica, before: ImageTimes) -> io::Result<()> {
     let Some((_, digest)) = order.base else { return Ok(()) };
-    match has_digest(&dir.join(BASE), digest)? {
-        true => verify_unpacked(dir),
-        false => Err(io::Error::other("the image under the replica does not match its digest")),
+    let dir = paths.copy(order.volume, order.epoch);
+    let (base, unpacked) = (dir.join(BASE), dir.join(image::UNPACKED));
+    verify_image(&dir, order)?;
+    if unpacked.try_exists()? {
+        image::repair_unpacked(paths, &base, digest, &unpacked)?;
+    }
+    match image_times(&dir) == before {
+        true => Ok(()),
+        false => Err(io::Error::other("the image under the replica was damaged, and has been repaired")),
+    }
+}
+
+/// Fails if the replica's base image is damaged. This blocks while it reads.
+pub(crate) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> {
+    match order.base {
+        Some((_, digest)) if !has_digest(&dir.join(BASE), digest)? => {
+            Err(io::Error::other("the image under the replica does not match its digest"))
+        }
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -36,20 +56,6 @@ pub(super) fn has_digest(file: &Path, digest: scp_model::Digest) -> io::Result<b
         }
     }
     Ok(hash.finalize()[..] == digest.0)
-}
-
-/// The data of a qcow2 image is read from its unpacked copy.
-fn verify_unpacked(dir: &Path) -> io::Result<()> {
-    let unpacked = dir.join(image::UNPACKED);
-    if !unpacked.try_exists()? {
-        return Ok(());
-    }
-    let mut compare = scp_host::priority::background("qemu-img");
-    compare.args(["compare", "-U", "-f", "qcow2", "-F", "raw"]).args([dir.join(BASE), unpacked]);
-    match blocking::output(&mut compare, Limit::PROGRESS)?.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other("the unpacked copy of the image under the replica is damaged")),
-    }
 }
 
 /// Returns `None` if the replica has no readable file in the platform's format.

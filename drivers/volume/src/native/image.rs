@@ -11,7 +11,7 @@ use scp_drivers::disk::{close_to_others, make_dir, qcow2_size, sync_dir};
 use scp_host::{
     file::{found, ignore_missing},
     lock,
-    program::blocking,
+    program::{Limit, blocking},
 };
 use scp_model::{Digest, image::ImageFormat, op::EnsureReplica};
 
@@ -75,6 +75,30 @@ pub(crate) fn open_raw(
     let file = fs::File::open(&raw)?;
     ignore_missing(fs::remove_file(raw))?;
     Ok(file)
+}
+
+/// Compares an unpacked copy with its qcow2 image, and repairs it in place. This blocks while it reads.
+pub(super) fn repair_unpacked(paths: &Paths, image: &Path, digest: Digest, raw: &Path) -> io::Result<()> {
+    let mut compare = scp_host::priority::background("qemu-img");
+    compare.args(["compare", "-U", "-f", "qcow2", "-F", "raw"]).args([image, raw]);
+    if blocking::output(&mut compare, Limit::PROGRESS)?.status.success() {
+        return Ok(());
+    }
+    tracing::warn!(%digest, "an unpacked image is damaged, and is repaired");
+    scp_drivers::images::overwrite_differences(&open_raw(paths, image, ImageFormat::Qcow2, digest)?, raw)
+}
+
+/// Verifies and repairs the unpacked copies of the images in the directory `bases`. This blocks while it reads.
+pub fn scrub_unpacked(paths: &Paths, bases: &Path) -> io::Result<()> {
+    let mut outcome = Ok(());
+    for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
+        let digest = entry.file_name().to_str().and_then(|it| it.split_once('-')?.0.parse::<Digest>().ok());
+        let image = digest.map(|it| bases.join(format!("{it}.img"))).filter(|it| it.exists());
+        if let Some((image, digest)) = image.zip(digest) {
+            outcome = outcome.and(repair_unpacked(paths, &image, digest, &entry.path()));
+        }
+    }
+    outcome
 }
 
 fn unpack(image: &Path, raw: &Path) -> io::Result<()> {

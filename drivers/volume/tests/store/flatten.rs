@@ -69,3 +69,21 @@ async fn a_resync_does_not_take_a_hole_of_a_flattened_replica_for_the_image() {
     assert_eq!(one.differences(other).await.expect("they answer").bytes(), 1 << 20);
     assert_eq!(allocations.remove(0).differences(&allocations[0]).bytes(), 1 << 20);
 }
+
+#[tokio::test]
+async fn a_damaged_unpacked_image_is_repaired_by_the_scrub_and_by_flattening() {
+    const DAMAGE: &str = "printf x | dd of=$D/base.raw conv=notrunc status=none";
+    let server = Server::new(ReplicaFormat::Plain);
+    server.shell("qemu-img convert -f raw -O qcow2 $IMAGE packed");
+    let bases = server.dir.0.path();
+    let digest = Digest(Sha256::digest(fs::read(bases.join("packed")).expect("an image")).into());
+    server.shell(&format!("mv packed {digest}.img"));
+    let order = server.complete(EnsureReplica { base: Some((ImageFormat::Qcow2, digest)), ..order(3, 5) });
+    server.store().ensure(&order).await.expect("a replica");
+    server.shell(DAMAGE);
+    scp_volume::scrub_unpacked(&server.paths, bases).expect("it is repaired");
+    assert!(server.as_head(5, "read -P 5 0 1M"));
+    server.shell(DAMAGE);
+    flatten(&server, &order).await;
+    assert!(server.as_head(5, "read -P 5 0 1M"));
+}

@@ -77,6 +77,13 @@ impl IscsiProcesses {
         let stopped = join_all(left.map(|(volume, _)| targets.stop_serving(volume)).collect::<Vec<_>>());
         let served = join_all(wanted.iter().map(|(_, target)| targets.serve(target)).collect::<Vec<_>>());
         let (stopped, served) = tokio::join!(stopped, served);
+        for ((_, target), outcome) in wanted.iter().zip(&served) {
+            if outcome.is_ok() {
+                scp_host::lock(&self.apps.unserved).record_success(target.head.volume);
+            } else if !targets.is_ready(target.head.volume) {
+                scp_host::lock(&self.apps.unserved).record_failure(target.head.volume);
+            }
+        }
         for ((name, _), outcome) in wanted.iter().zip(served) {
             outcome.with_context(|| format!("iSCSI export {name} is not served"))?;
         }

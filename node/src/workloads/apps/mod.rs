@@ -8,6 +8,7 @@
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
 //! | `iscsi` | runs the iSCSI targets of the exported volumes whose heads are here |
 //! | `mail` | delivers the mail queue |
+//! | `mail_replicas` | copies queued mail to a second node, and takes over that of a lost node |
 //! | `build_proxy` | forwards the requests of builds to the outbound proxy |
 //! | `probes` | sends test requests for `status` and `--wait` |
 //! | `roots` | builds the city's runtimes and engines, and unpacks them |
@@ -21,12 +22,14 @@ mod build_proxy;
 mod driver;
 mod iscsi;
 mod mail;
+mod mail_replicas;
 mod probes;
 mod roots;
 mod router;
 mod shares;
 mod staff;
 mod standby;
+mod unserved;
 mod upkeep;
 
 use std::{
@@ -77,6 +80,9 @@ pub struct Applications {
     databases: scp_database::Paths,
     /// What this server can run for applications, as last detected.
     support: Mutex<AppSupport>,
+    unserved: Mutex<unserved::Unserved>,
+    /// The state from which the router got its configuration.
+    routed: Mutex<Option<Arc<scp_state::State>>>,
     /// Set while this node is a member of a city.
     pub(crate) snapshots: Mutex<Weak<crate::snapshots::Snapshots>>,
     mail_failures: Mutex<mail::Failures>,
@@ -124,6 +130,8 @@ impl Applications {
             router_run: run("router"),
             databases,
             support,
+            unserved: Mutex::default(),
+            routed: Mutex::default(),
             mail_failures: Mutex::default(),
         })
     }
@@ -179,6 +187,7 @@ impl Applications {
             fresh: fresh.clone(),
             relay: None,
         });
+        core.start_service(mail_replicas::MailReplicas::new(self.clone(), proposer.clone(), fresh.clone()));
         core.start_service(upkeep::Upkeep::new(self.clone(), proposer, fresh.clone(), issuer.clone()));
     }
 
@@ -220,7 +229,8 @@ impl Applications {
     }
 
     fn support(&self) -> AppSupport {
-        self.support.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let unserved = scp_host::lock(&self.unserved).list();
+        AppSupport { unserved, ..self.support.lock().unwrap_or_else(PoisonError::into_inner).clone() }
     }
 
     /// The newest lines that match and fit a reply.
@@ -287,6 +297,7 @@ fn find_support() -> AppSupport {
         builds_roots: runtimes.contains_key(&scp_model::app::Runtime::Oci) && scp_app::can_build_roots(),
         suite: Some(scp_host::os::suite()),
         outdated: Default::default(),
+        unserved: Default::default(),
         runtimes,
         serves_shares: has("ganesha.nfsd") && has("rpcbind") && Path::new("/dev/fuse").exists(),
         serves_iscsi: has("tgtd") && Path::new("/dev/fuse").exists(),

@@ -24,6 +24,11 @@ impl Applications {
         connected.map(drop).with_context(|| format!("the router does not listen at port {port}"))
     }
 
+    /// The release to which this node's router sends an application's requests.
+    pub(crate) fn routed_release(&self, app: ResourceId) -> Option<u64> {
+        scp_host::lock(&self.routed).as_ref()?.app(app)?.status.live
+    }
+
     pub(crate) fn probe_entrance(&self, external: ResourceId, address: Ipv4Addr) -> Result<Outcome> {
         let networks = self.networks.as_ref().context("the server of its address has no tenant networks")?;
         let checked = networks.check_address(Some(external), address).map_err(anyhow::Error::msg);

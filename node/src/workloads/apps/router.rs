@@ -119,8 +119,11 @@ impl Service for RouterConfiguration {
                 self.order = Some((state, order));
             }
         }
-        let Some((_, order)) = &self.order else { return Ok(()) };
+        let Some((state, order)) = &self.order else { return Ok(()) };
         let applied = self.apps.router.apply(order).await;
+        if applied.is_ok() {
+            *scp_host::lock(&self.apps.routed) = Some(state.clone());
+        }
         let gate = if order.pools.is_empty() { Ok(()) } else { self.apps.volumes.ensure_gate().await };
         applied.and(gate).context("applications are not reached through this server")
     }

@@ -77,6 +77,13 @@ impl ShareProcesses {
         let stopped = join_all(left.map(|(volume, _)| shares.stop_serving(volume)).collect::<Vec<_>>());
         let served = join_all(wanted.iter().map(|server| shares.serve(server)).collect::<Vec<_>>());
         let (stopped, served) = tokio::join!(stopped, served);
+        for (server, outcome) in wanted.iter().zip(&served) {
+            if outcome.is_ok() {
+                scp_host::lock(&self.apps.unserved).record_success(server.volume);
+            } else if !shares.is_running(server.volume) {
+                scp_host::lock(&self.apps.unserved).record_failure(server.volume);
+            }
+        }
         for (server, outcome) in wanted.iter().zip(served) {
             let name = state.name_of(Unit::Head(server.volume).subject()).map(ToString::to_string);
             outcome.with_context(|| format!("share {} is not served", name.unwrap_or_default()))?;

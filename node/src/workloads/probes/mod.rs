@@ -34,6 +34,10 @@ async fn run(engines: &Engines, target: Target) -> Result<Outcome> {
         Target::Router { port, address } => apps()?.probe_router(port, address).await?,
         Target::Entrance { external, address } => return apps()?.probe_entrance(external, address),
         Target::Application { pool, http } => apps()?.probe_application(&pool, http.as_ref()).await?,
+        Target::Release { app, live } => ensure!(
+            engines.apps.as_ref().is_none_or(|apps| apps.routed_release(app) == Some(live)),
+            "a router still serves the former release"
+        ),
         Target::Worker(instance) => apps()?.probe_worker(instance).await?,
         Target::Database(id) => {
             engines.databases.as_ref().context("its server has no databases")?.probe(id).await?

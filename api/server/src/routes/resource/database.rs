@@ -18,7 +18,7 @@ use axum::{
     http::header,
     response::IntoResponse,
 };
-use scp_cluster::requests::{GetDatabaseLog, QUICK};
+use scp_cluster::requests::{CheckRestore, GetDatabaseLog, QUICK};
 use scp_model::{
     Command, Digest, Kind, Level, Name, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
@@ -255,6 +255,14 @@ impl Made for Database {
         body.head()
     }
 
+    async fn check_creation(&self, call: &Call) -> Result<(), Problem> {
+        let Some(from) = self.from.as_ref().filter(|it| it.aside.is_none()) else { return Ok(()) };
+        let request = CheckRestore { of: from.of, period: from.period, to: from.to };
+        // Without an answer, the new database's primary decides.
+        let obstacle = call.cluster().call(call.cluster().node(), request, QUICK).await.ok().flatten();
+        obstacle.map_or(Ok(()), |why| Err(Problem::invalid_field("at", why)))
+    }
+
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
         let engine = Engine::from_word(&body.engine);
         let engine = engine.ok_or_else(|| format!("{:?} is none; there are postgres and mysql", body.engine));
@@ -412,7 +420,17 @@ pub(crate) async fn switchover(
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
     let id = database.id;
-    let basis = call.state.storage.databases.get(&id).map_or(0, |status| status.revision);
+    let status = call.state.storage.databases.get(&id);
+    // Commits may be waiting for a starting replica, and a switchover would close their sessions.
+    let members = status.into_iter().filter(|it| it.primary.is_some()).flat_map(|it| &it.members);
+    let starting = members.filter(|(_, it)| it.is_confirmed && it.phase == MemberPhase::Starting);
+    if let Some(node) = starting.filter_map(|(node, _)| call.state.nodes.get(node)).find(|it| it.is_up()) {
+        let why = format!("the replica on {} does not follow yet", node.profile.name);
+        return Err(
+            Problem::new(Code::WrongState, why).remedy(format!("Repeat it: scpctl db switchover {id}"))
+        );
+    }
+    let basis = status.map_or(0, |status| status.revision);
     call.commit(Command::ReplacePrimary(ReplacePrimary { database: id, is_planned: true, basis })).await?;
     call.no_content()
 }

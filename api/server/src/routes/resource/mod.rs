@@ -103,7 +103,13 @@ pub trait Served: Of + Clone + Send + Sync {
     }
 
     /// Refuses a change that the state would accept, but that destroys data by mistake.
-    fn is_safe_change(&self, _state: &State, _resource: &Resource, _after: &Self) -> Result<(), Problem> {
+    fn is_safe_change(
+        &self,
+        _state: &State,
+        _resource: &Resource,
+        _after: &Self,
+        _body: &Self::Change,
+    ) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -120,6 +126,11 @@ pub trait Made: Served {
 
     /// The requested spec. Invalid fields are added to `invalid`, and `None` is returned.
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// Refuses a creation that would fail for a reason that the state does not hold.
+    fn check_creation(&self, _call: &Call) -> impl Future<Output = Result<(), Problem>> + Send {
+        async { Ok(()) }
+    }
 
     /// Checks the permissions that creation needs beyond the right to manage this kind.
     fn may_be_made(&self, _call: &Call) -> Result<(), Problem> {
@@ -353,6 +364,9 @@ async fn create<T: Made>(
     call.labels = labels;
     let (id, spec) = (valid(id), valid(spec));
     T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
+    if let Some(spec) = T::of(&spec).filter(|_| call.repeated().is_none()) {
+        spec.check_creation(&call).await?;
+    }
     let create = CreateResource { id, name: valid(name), project, spec };
     call.protect_new(query);
     call.commit(Command::CreateResource(Box::new(create))).await?;
@@ -391,7 +405,7 @@ async fn change<T: Served>(
     invalid.finish()?;
     let spec = valid(spec);
     before.may_become(&call, T::of(&spec))?;
-    T::of(&spec).map_or(Ok(()), |after| before.is_safe_change(&call.state, resource, after))?;
+    T::of(&spec).map_or(Ok(()), |after| before.is_safe_change(&call.state, resource, after, &body))?;
     call.labels = labels;
     let change = ChangeResource { id: key.id, basis, spec };
     call.commit(Command::ChangeResource(Box::new(change))).await?;

@@ -1,0 +1,36 @@
+//! Tracks the shares and iSCSI exports whose server does not start on this node, so that the scheduler tries another node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use scp_model::ResourceId;
+use tokio::time::Instant;
+
+/// Longer than a head needs to start, or a node to unlock.
+const REPORTED_AFTER: Duration = Duration::from_secs(30);
+/// A volume stays listed after it has left, so that one that fails on every node seldom moves.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10 * 60);
+/// The most that one failure counts. A longer gap was a stall of the node, or a check of the file system.
+const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+
+/// For each volume, how long it has failed, and when it last did.
+#[derive(Default)]
+pub(super) struct Unserved(BTreeMap<ResourceId, (Duration, Instant)>);
+
+impl Unserved {
+    pub(super) fn record_failure(&mut self, volume: ResourceId) {
+        let (total, at) = self.0.entry(volume).or_insert((Duration::ZERO, Instant::now()));
+        (*total, *at) = (*total + at.elapsed().min(ATTEMPT_MAX), Instant::now());
+    }
+
+    pub(super) fn record_success(&mut self, volume: ResourceId) {
+        self.0.remove(&volume);
+    }
+
+    pub(super) fn list(&mut self) -> BTreeSet<ResourceId> {
+        self.0.retain(|_, (_, at)| at.elapsed() < REMEMBERED_FOR);
+        self.0.iter().filter(|(_, (total, _))| *total >= REPORTED_AFTER).map(|(id, _)| *id).collect()
+    }
+}

@@ -84,6 +84,11 @@ pub(super) fn note_caller(call: &Call) {
     note(|trail| (trail.actor, trail.visitor) = (Some(call.actor()), visitor));
 }
 
+/// Names a user of another city before the treaty is checked, so that a refusal is recorded too.
+pub(super) fn note_visitor(who: String) {
+    note(|trail| (trail.actor, trail.visitor) = (Some(Actor::User(NOBODY, None)), Some(who)));
+}
+
 pub(super) fn note_denial(scope: Scope) {
     if let Scope::Project(project) = scope {
         note(|trail| trail.project = Some(project));
@@ -117,6 +122,8 @@ pub(super) async fn observed(
         failure: failure.clone(),
         omitted: 0,
     };
+    let is_denied =
+        status == StatusCode::FORBIDDEN || who.is_some() && status == StatusCode::TOO_MANY_REQUESTS;
     if !trail.accesses.is_empty() {
         let is_refused = status.is_client_error() && status != StatusCode::FAILED_DEPENDENCY;
         let mut writes = Vec::new();
@@ -128,7 +135,7 @@ pub(super) async fn observed(
             ));
         }
         join_all(writes).await;
-    } else if status == StatusCode::FORBIDDEN && !trail.is_rejected {
+    } else if is_denied && !trail.is_rejected {
         let own = match actor.without_address() {
             Actor::User(user, _) if user != NOBODY => Subject::User(user),
             _ => Subject::City,

@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
-    Door, Server,
+    Door, Server, attempts,
     authorize::Identity,
     call::Call,
     errors::internal,
@@ -102,6 +102,7 @@ pub(crate) fn question_of(route: &str) -> Option<Question> {
 /// Forwards queries for other cities, and admits the queries that other cities may send.
 pub(crate) async fn doorkeeper(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     if server.door == Door::City {
+        note_visitor(&server, request.extensions().get().copied(), request.headers()).await;
         let route = request.extensions().get::<MatchedPath>().map(|route| route.as_str().to_owned());
         let is_greeting = route.as_deref() == Some("/healthz");
         let question = route.as_deref().filter(|_| request.method() == Method::GET).and_then(question_of);
@@ -127,6 +128,15 @@ pub(crate) async fn doorkeeper(State(server): State<Server>, mut request: Reques
             Err(problem) => problem.into_response(),
         },
     }
+}
+
+async fn note_visitor(server: &Server, from: Option<FromCity>, headers: &HeaderMap) -> Option<()> {
+    let asker: Asker = serde_json::from_slice(headers.get(ASKER)?.as_bytes()).ok()?;
+    let key = scp_model::ResourceKey { kind: scp_model::Kind::Treaty, id: from?.0 };
+    let state = server.shared.cluster.read(Consistency::Stale).await.ok()?.state;
+    let city = state.resources.get(&key).map_or("a former partner", |it| it.name.as_str());
+    attempts::note_visitor(format!("{} of {city}", asker.user));
+    Some(())
 }
 
 /// This city's addresses, for the other city to remember.

@@ -2,8 +2,8 @@
 //!
 //! No entry can be written when there is no quorum, when this node is read-only, or when the city's format level is too low for
 //! the command; and one that is not committed within 5 s may be missing. Access is then still allowed, because people need to
-//! diagnose the failure, and `scpd` logs it instead. Queries between cities have no such exception: a query that is not
-//! recorded is neither sent nor answered. Nor has the two-person rule: this node's own state then decides.
+//! diagnose the failure, and `scpd` logs it instead. Queries between cities and remote callers' exports have no such exception:
+//! they are refused unless they are recorded. Nor has the two-person rule: this node's own state then decides.
 
 use std::time::Duration;
 
@@ -15,11 +15,13 @@ use scp_model::{
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{attempts, authorize::Identity, call::Call};
+use super::{attempts, authorize::Identity, call::Call, derived, revocation::needs_quorum};
 use crate::v1::Problem;
 
 /// Timeout for recording an access: longer than an election, and shorter than clients wait.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
+/// A user who follows a log gets one audit entry in each period of this length.
+const FOLLOWING_PERIOD_MS: u64 = 600_000;
 
 impl Call {
     /// Records in the audit log that the caller is about to access the subject.
@@ -37,6 +39,21 @@ impl Call {
             Identity::Local(_) | Identity::User { .. } => None,
         };
         self.record(RecordAccess { access, subject, abroad }).await
+    }
+
+    /// Records a read of a log's newest lines, which `--follow` repeats every second. The reads of one period
+    /// share a request id, so the first one stands for all, on any server.
+    pub(crate) async fn follow_log(&self, subject: Subject) -> Result<(), Problem> {
+        self.may_pass_here(subject)?;
+        self.may_read(Access::AppLog, subject).await?;
+        let read = format!("{:?} {subject} {}", self.actor(), self.cluster().now().0 / FOLLOWING_PERIOD_MS);
+        let request = RequestId(derived(Uuid::nil(), &[b"follow", read.as_bytes()]));
+        let access = RecordAccess { access: Access::AppLog, subject, abroad: None };
+        match self.state.requests.get(&request) {
+            Some(answer) if answer.result.is_ok() => Ok(()),
+            Some(_) => self.record(access).await,
+            None => self.record_as(request, access).await,
+        }
     }
 
     /// Records a download, which `scpctl where` lists.
@@ -68,14 +85,23 @@ impl Call {
     }
 
     async fn record(&self, access: RecordAccess) -> Result<(), Problem> {
+        self.record_as(RequestId(Uuid::new_v4()), access).await
+    }
+
+    async fn record_as(&self, request: RequestId, access: RecordAccess) -> Result<(), Problem> {
         let proposal = Proposal {
-            request: RequestId(Uuid::new_v4()),
+            request,
             actor: self.actor(),
             time: self.cluster().now(),
             command: Command::RecordAccess(Box::new(access.clone())),
         };
         self.permit.record_access(proposal.actor, proposal.command.clone());
-        let why = match timeout(WRITTEN_WITHIN, self.cluster().propose(proposal)).await {
+        let is_export = matches!(access.access, Access::Export | Access::DatabaseConnection);
+        let must_be_listed =
+            is_export && self.proof.is_remote() && self.state.level >= scp_model::Level::THIRD;
+        // A slow commit must not refuse an export, so only the proposal's own deadline applies.
+        let limit = if must_be_listed { Duration::MAX } else { WRITTEN_WITHIN };
+        let why = match timeout(limit, self.cluster().propose(proposal)).await {
             Ok(Ok(answer)) => {
                 match answer.result.inspect_err(|_| attempts::note_rejection()) {
                     Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
@@ -97,6 +123,9 @@ impl Call {
             return Err(ClusterError::NoQuorum { why }.into());
         }
         self.may_read(access.access, access.subject).await?;
+        if must_be_listed {
+            return Err(needs_quorum("an export or a database connection must be recorded first").reason(why));
+        }
         tracing::warn!(who = self.who(), ?access, why, "access was allowed without an audit log entry");
         Ok(())
     }

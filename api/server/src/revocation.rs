@@ -4,7 +4,8 @@
 //! tunnel, a watch, a transfer) runs beside [`Permit::withdrawn`], which checks the credential and those permissions again.
 //!
 //! # Caveats
-//! The check reads this node's own state: a node that is cut off from the leader learns of a revocation when it is back.
+//! The check reads this node's own state, so a node that is cut off misses revocations. After [`UNCONFIRMED_MS_MAX`] it therefore
+//! ends all remote access to data. Watches and uploads continue: such a node has no new events, and commits nothing.
 
 use std::{
     io,
@@ -21,11 +22,13 @@ use super::{
     authorize::{Action, Scope, authorize},
     call::{Check, Proof, forbidden, identify},
 };
-use crate::v1::Problem;
+use crate::{Code, v1::Problem};
 
 /// Interval between permission checks. Connections must end within five seconds, and a follower applies a
 /// revocation slightly after the leader.
 pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
+/// How long a node without a quorum trusts its own copy of the permissions. It outlasts an election on slow disks.
+const UNCONFIRMED_MS_MAX: u64 = 30_000;
 
 /// What a token's expiry does to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,8 +82,22 @@ impl Permit {
         }
     }
 
+    /// Refuses a remote caller if this node may have missed a revocation. `age_ms` is the age of the node's state.
+    pub(crate) async fn confirm(&self, age_ms: u64) -> Result<(), Problem> {
+        if age_ms <= UNCONFIRMED_MS_MAX
+            || !self.proof.is_remote()
+            || self.server.shared.cluster.read(Consistency::Linearizable).await.is_ok()
+        {
+            return Ok(());
+        }
+        Err(needs_quorum("this server has no quorum, so it cannot check that your access is still valid"))
+    }
+
     async fn check(&self, expiry: Expiry) -> Result<(), Problem> {
-        let Snapshot { state, .. } = self.server.shared.cluster.read(Consistency::Stale).await?;
+        let Snapshot { state, age_ms } = self.server.shared.cluster.read(Consistency::Stale).await?;
+        if !self.accesses.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
+            self.confirm(age_ms).await?;
+        }
         let identity = match (expiry, self.proof.token()) {
             (Expiry::Ignored, Some(token)) => {
                 self.server.shared.logouts.check(token)?;
@@ -114,6 +131,13 @@ impl Permit {
             }
         }))
     }
+}
+
+/// The refusal of an access that only root gets without a quorum.
+pub(crate) fn needs_quorum(detail: &str) -> Problem {
+    Problem::new(Code::NoQuorum, detail).remedy(
+        "Use another server. If none has a quorum, repeat the command with --stale as root on a server.",
+    )
 }
 
 impl PermitSlot {

@@ -86,3 +86,17 @@ async fn a_snapshot_is_a_look_into_its_volume() {
     let look = list.items.iter().find(|entry| entry.what == "read content of volume archive");
     assert_eq!(look.map(|entry| entry.who.as_str()), Some("admin"), "{list:#?}");
 }
+
+#[tokio::test]
+async fn following_a_log_is_recorded_once_for_each_user_in_ten_minutes() {
+    let city = City::risen().await;
+    crate::apps::push(&city, "member", "shop", json!({})).await.ok();
+    let log = format!("/v1/apps/shop/log?since_us={}", (crate::cluster::BEGINNING + 600_000) * 1000);
+    for (user, pause_ms) in [("member", 1000), ("member", 0), ("manager", 600_000), ("member", 0)] {
+        city.get(user, &log).await.ok();
+        city.cluster.advance_ms(pause_ms);
+    }
+    let entries = read(&city, "reader", "").await.items;
+    let reads = entries.iter().filter(|it| it.what == "read log of app shop");
+    assert_eq!(reads.map(|it| it.who.as_str()).collect::<Vec<_>>(), ["member", "manager", "member"]);
+}

@@ -166,3 +166,16 @@ async fn a_copy_that_is_under_way_ends_when_its_own_city_suspends_the_treaty() {
     let (copy, ()) = tokio::join!(pull(&asking), suspend);
     copy.problem("no_treaty");
 }
+
+#[tokio::test]
+async fn the_answering_city_records_what_its_treaty_refuses() {
+    let (asking, asked) = partners().await;
+    change_treaty(&asked, |it| (it.questions, it.questions_a_minute) = ([Question::Status].into(), 1));
+    for (path, code) in
+        [("/v1/users", "no_treaty"), ("/v1/nodes", "no_treaty"), ("/v1/flavors", "too_many_questions")]
+    {
+        ask(&asking, path).await.problem(code);
+        let entry = last_entries(&asked, 1).await.remove(0);
+        assert!(entry.starts_with("operator of braga: ") && entry.contains(path), "{entry}");
+    }
+}

@@ -76,11 +76,14 @@ pub struct TestCluster {
     pub proposals: AtomicU64,
     /// The number of reboots, which is also the boot id of every server.
     pub reboots: AtomicU64,
+    pub upgrades: Mutex<BTreeMap<NodeId, scp_api::cluster::upgrade::Status>>,
     pub is_disk_full: Mutex<bool>,
     /// Receives all proposals, and answers them in place of the cluster.
     pub interceptor: OnceLock<mpsc::Sender<Intercepted>>,
     pub images: Mutex<BTreeMap<ImageId, Bytes>>,
     pub quorum: Mutex<bool>,
+    /// The state's age while there is no quorum.
+    pub outage_ms: AtomicU64,
     voters: Mutex<Vec<NodeId>>,
     leader: Mutex<NodeId>,
     /// What the node says of its own disk.
@@ -119,11 +122,13 @@ impl TestCluster {
             fault: Mutex::new(None),
             meeting: Mutex::new(None),
             proposals: AtomicU64::new(0),
+            upgrades: Mutex::default(),
             reboots: AtomicU64::new(0),
             is_disk_full: Mutex::new(false),
             interceptor: OnceLock::new(),
             images: Mutex::default(),
             quorum: Mutex::new(true),
+            outage_ms: AtomicU64::new(7000),
             voters: Mutex::new(vec![node]),
             leader: Mutex::new(node),
             disk_mib_free: Mutex::default(),
@@ -274,7 +279,7 @@ impl Consensus for TestCluster {
             }
             (Consistency::Linearizable, true) => 0,
             (Consistency::Stale, true) => 7,
-            (Consistency::Stale, false) => 7000,
+            (Consistency::Stale, false) => self.outage_ms.load(Ordering::Relaxed),
         };
         let mut state = self.snapshot();
         if let Some(change) = self.seen_as.get() {
@@ -326,6 +331,7 @@ impl Nodes for TestCluster {
             NodeRequest::GetOldestAuditTime(it) => it.reply(&None),
             NodeRequest::Reboot(it) => it.reply(&Err("this server cannot be restarted".into())),
             NodeRequest::GetBootId(it) => it.reply(&Ok(self.reboots.load(Ordering::Relaxed).to_string())),
+            NodeRequest::UpgradePackages(it) => it.reply(&Ok(self.step_upgrade(node, it.step))),
             NodeRequest::RebootOnce(it) => {
                 self.reboots.fetch_max(it.boot_id.parse::<u64>().expect("a boot id") + 1, Ordering::Relaxed);
                 it.reply(&Ok(()))

@@ -2,14 +2,18 @@
 
 use axum::http::Method;
 use scp_api::{cluster::Consensus, v1};
-use scp_model::{Actor, Command, command::UpdateNode, node::NodeProfile};
+use scp_model::{
+    Actor, Command,
+    command::{RemoveNode, UpdateNode},
+    node::{Evidence, Liveness, NodeProfile},
+};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::{
     ask::Reply,
     cities::{OTHER_CITY, change_treaty, partners},
-    city::{City, profile},
+    city::{City, Fault, profile},
 };
 
 const RULES: &str = "/v1/projects/default/data-rules";
@@ -115,6 +119,8 @@ async fn an_export_is_listed_and_passes_no_forbidden_server() {
     city.get("member", "/v1/volumes/register/content").await.problem("data_forbidden");
     assert!(outside(&city, "admin", "").await.is_empty());
     move_to(&city, "PT");
+    city.cluster.fail_next(Fault::NoQuorum);
+    city.get("member", "/v1/volumes/register/content").await.problem("no_quorum");
     for _ in 0..2 {
         assert_eq!(city.get("member", "/v1/volumes/register/content").await.status, 200);
     }
@@ -157,4 +163,54 @@ async fn codes_that_are_no_countries_are_refused_and_stored_ones_are_warned_of()
     assert!(!warnings().await.contains("country_unknown"));
     move_to(&city, "GB");
     assert!(warnings().await.contains("the policy of project default names UK"));
+}
+
+#[tokio::test]
+async fn a_load_balancers_logs_follow_its_members_policy_and_are_listed_on_former_servers() {
+    let city = City::risen().await;
+    city.put("admin", RULES, rules("personal:home")).await.ok();
+    city.vm("web").await;
+    let balancer = json!({ "name": "front", "protocol": "http", "settings": { "add_members": ["web"] } });
+    city.post("member", "/v1/load-balancers", balancer).await.ok();
+    city.cluster.must(Command::RemoveNode(RemoveNode { node: city.add_node("n2"), force: false }));
+    let servers = async || {
+        let said: v1::Where =
+            serde_json::from_value(city.get("reader", "/v1/where").await.ok()).expect("a list");
+        assert!(said.not_listed.concat().contains("iSCSI"));
+        said.holdings.into_iter().filter(|it| it.name == "front").map(|it| it.node.name).collect::<Vec<_>>()
+    };
+    assert_eq!(servers().await, ["n1", "n2"]);
+    let copy = outside(&city, "reader", "").await.pop().and_then(|it| it.outside).expect("a copy");
+    city.post("admin", "/v1/where/erasures", json!({ "copies": [copy.number] })).await.ok();
+    move_to(&city, "US");
+    assert!(servers().await.is_empty());
+    city.get("member", "/v1/load-balancers/front/log").await.problem("data_forbidden");
+}
+
+#[tokio::test]
+async fn a_snapshot_with_another_projects_data_needs_as_strict_a_policy() {
+    let (_, city) = with_a_personal_image().await;
+    city.post("stranger", "/v1/vms", json!({ "name": "web", "flavor": "small", "image": "atlas" }))
+        .await
+        .ok();
+    city.post("stranger", "/v1/vms/web/snapshots", json!({ "name": "copy" })).await.problem("data_forbidden");
+    let snapshot = async |clause: &str| {
+        city.put("admin", "/v1/projects/other/data-rules", rules(clause)).await.ok();
+        let target = format!("/v1/images/{}?name=copy&volume=web", Uuid::new_v4());
+        city.by("stranger", Method::PUT, &target).send().await
+    };
+    snapshot("personal:eea,US").await.problem("data_forbidden");
+    snapshot("personal:eea").await.ok();
+}
+
+#[tokio::test]
+async fn an_erasure_leaves_a_load_balancers_logs_on_a_server_that_is_down() {
+    let city = City::risen().await;
+    city.post("stranger", "/v1/load-balancers", json!({ "name": "front", "protocol": "http" })).await.ok();
+    let (node, mut state) = (city.add_node("n2"), city.cluster.snapshot());
+    let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
+    state.nodes[&node].liveness = Liveness::Down { since: state.time, evidence };
+    city.cluster.reset(state);
+    city.by("admin", Method::POST, "/v1/projects/other/erase").send().await.ok();
+    assert!(city.get("admin", "/v1/erasures/other").await.ok()["left"].to_string().contains("app_logs"));
 }

@@ -81,6 +81,7 @@ async fn an_upload_gives_the_findings_and_the_settings_and_only_stores_the_archi
     assert_eq!((&settings["shared"], &settings["env"]), (&json!(["uploads"]), &json!(["TOKEN"])));
     assert!(!staged.to_string().contains("s3cret"));
     assert_eq!(city.cluster.snapshot().index, before + 1);
+    assert!(city.get("reader", "/v1/where").await.ok()["holdings"].to_string().contains("staged-package"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -136,6 +137,13 @@ async fn only_the_uploader_deploys_and_a_repeat_with_the_key_is_done_once() {
     let (first, index) = (send().await.ok(), city.cluster.snapshot().index);
     assert_eq!((send().await.ok(), city.cluster.snapshot().index), (first, index));
     city.post("member", &target, body.clone()).await.problem("not_found");
+    // The repeat does not delete an upload of root that has this id now.
+    let roots = target.replace("/deploy", "?name=staged-package&project=default");
+    for status in [201, 200] {
+        let put = city.ask(Method::PUT, &roots).local().header("content-length", "4");
+        put.body("application/octet-stream", "code").send().await.expect(status);
+        send().await.ok();
+    }
 
     let staged = upload(&city, "member", "site.zip", zip(&[PAGE])).await.ok();
     city.put("admin", "/v1/users/member/grants/default", json!({ "role": "reader" })).await.ok();

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    city::{City, DEFAULT},
+    city::{City, DEFAULT, Fault},
     wire::Served,
 };
 
@@ -162,4 +162,23 @@ async fn transfers_outlast_the_login_that_started_them_and_watches_do_not() {
     served.city.cluster.advance_ms(365 * 24 * 3_600_000);
     sleep(LIMIT).await;
     assert_eq!(still_open(&open), ["download", "upload"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_stays_cut_off_serves_data_only_to_root() {
+    let served = furnished().await;
+    let (city, log) = (&served.city, "/v1/vms/web/console-log?project=default&consistency=stale");
+    let open = streams(city, city.token("member")).await;
+    sleep(LIMIT).await;
+    city.cluster.set_quorum(false);
+    for (outage_ms, is_trusted) in [(30_000, true), (30_001, false)] {
+        city.cluster.outage_ms.store(outage_ms, std::sync::atomic::Ordering::Relaxed);
+        sleep(LIMIT).await;
+        assert_eq!(still_open(&open).contains(&"download"), is_trusted);
+        city.cluster.fail_next(Fault::NoQuorum);
+        assert_eq!(city.get("member", log).await.status, if is_trusted { 200 } else { 503 });
+    }
+    assert_eq!(still_open(&open), ["watch", "upload"]);
+    city.cluster.fail_next(Fault::NoQuorum);
+    assert_eq!(city.ask(Method::GET, log).local().send().await.status, 200);
 }

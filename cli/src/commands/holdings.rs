@@ -19,9 +19,6 @@ use crate::{
 /// Maximum size of a signed response, which has one entry of about 500 bytes for each replica.
 const SIGNED_BYTES_MAX: usize = 64 << 20;
 const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
-/// Data that the city's state does not record.
-const NOT_LISTED: &str = "Not listed: queued mail (scpctl mail queue), the logs of load balancers, packages that wait in the \
-    console, and what leaves through a VM, an application, a share or iSCSI.";
 
 /// Where data is, by which law, and since when
 ///
@@ -177,7 +174,10 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
     let countries: BTreeSet<&str> = said.holdings.iter().map(country).collect();
     let countries = countries.into_iter().collect::<Vec<_>>().join(", ");
     app.out.talk(format!("{} in {countries}.", count(said.holdings.len(), "holding")));
-    app.out.talk(NOT_LISTED);
+    app.out.talk(match said.not_listed.is_empty() {
+        true => "This list is from an older release, and does not state what it omits.".into(),
+        false => format!("Not listed: {}.", said.not_listed.join("; ")),
+    });
     let outside = said.holdings.iter().filter(|it| it.outside.is_some() && it.until.is_none()).count();
     if outside > 0 {
         app.out.talk(format!(

@@ -445,7 +445,7 @@ fn is_upkeep(command: &Command) -> bool {
 }
 
 /// Whether `after` forbids all that `before` does, judged by the clauses alone: `PT` does not count as a part of `eea`.
-fn is_as_strict(after: &DataRules, before: &DataRules) -> bool {
+pub(crate) fn is_as_strict(after: &DataRules, before: &DataRules) -> bool {
     let is_kept = |old: &Clause| {
         after.policy.clauses.iter().any(|new| new.class <= old.class && new.places.is_subset(&old.places))
     };

@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Country, Kind, ProjectId, Rejection, Subject, Timestamp, Unit,
+    Country, Kind, ProjectId, Rejection, ResourceId, Subject, Timestamp, Unit,
     backup::BackupSchedule,
     holding::Holding,
     node::Node,
     residency::{DataClass, Forbidden},
+    resource::{Resource, Spec},
+    site::{Front, LoadBalancer},
     treaty::Treaty,
 };
 
-use crate::{State, residency::Part};
+use crate::{State, approvals::is_as_strict, residency::Part};
 
 /// The holding that contains an object's data.
 fn holding_of(subject: Subject) -> Option<Holding> {
@@ -33,6 +35,11 @@ impl State {
         let Subject::Resource(key) = subject else { return Vec::new() };
         match key.kind {
             Kind::App => self.parts_of_app(key.id),
+            Kind::LoadBalancer => {
+                let found = self.resources.get(&key).zip(self.spec_of::<LoadBalancer>(key.id));
+                let members = found.into_iter().flat_map(|(it, balancer)| self.balanced_vms(it, balancer));
+                members.flat_map(|vm| self.parts_of_subject(Subject::Vm(vm.id))).collect()
+            }
             Kind::BackupSchedule => self
                 .spec_of::<BackupSchedule>(key.id)
                 .map_or_else(Vec::new, |schedule| self.parts_of_schedule(self.project_of(subject), schedule)),
@@ -68,6 +75,20 @@ impl State {
         self.forbids_parts(&self.parts_of_copy(subject), self.location(node), now)
     }
 
+    /// The applications and HTTP load balancers, whose logs the servers store.
+    pub fn log_owners(&self) -> impl Iterator<Item = &Resource> {
+        let is_http = |it: &&Resource| {
+            matches!(it.spec, Spec::LoadBalancer(LoadBalancer { front: Front::Http(_), .. }))
+        };
+        self.resources_and_trash_of(Kind::App)
+            .chain(self.resources_and_trash_of(Kind::LoadBalancer).filter(is_http))
+    }
+
+    /// Whether a node may store the logs of an application or a load balancer.
+    pub fn may_log_on(&self, owner: &Resource, node: &Node) -> bool {
+        self.forbids_transit(Subject::Resource(owner.key()), node, self.time).is_none()
+    }
+
     /// Why a node may not have the folder of a schedule.
     pub fn forbids_schedule(
         &self,
@@ -81,6 +102,21 @@ impl State {
     /// Why a country may not see what is in a project. Names and labels count as its most sensitive data.
     pub fn forbids_project(&self, project: ProjectId, country: Country, now: Timestamp) -> Option<Forbidden> {
         self.forbids_parts(&[Part { project, class: None }], self.law_in(country), now)
+    }
+
+    /// Finds another project whose policy restricts a volume's data, and is stricter than that of `project`. A
+    /// copy in `project` would escape that policy. Public data is exempt, as it is in flattening.
+    pub fn stricter_owner(&self, volume: ResourceId, project: ProjectId) -> Option<ProjectId> {
+        let own = self.residency.projects.get(&project).cloned().unwrap_or_default();
+        let is_stricter = |part: &Part| {
+            self.residency.projects.get(&part.project).into_iter().flat_map(|it| it.all()).any(|rules| {
+                rules.policy.clauses.iter().any(|it| it.class <= part.class.unwrap_or(rules.class()))
+                    && !is_as_strict(own.next.as_ref().unwrap_or(&own.rules), rules)
+            })
+        };
+        let parts = self.parts_of(Holding::VolumeBackup(volume)).into_iter();
+        let mut foreign = parts.filter(|it| it.project != project && it.class != Some(DataClass::Public));
+        foreign.find(is_stricter).map(|part| part.project)
     }
 
     /// Checks that a project may receive another city's image of this class, and that a node may store it.

@@ -33,7 +33,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering},
         mpsc::{self, Receiver, SyncSender},
     },
@@ -98,6 +98,7 @@ pub struct Archive {
     is_changed: AtomicBool,
     /// Keeps files from expiring during a verification, which would report their removal as a fault.
     expiry: RwLock<()>,
+    gaps: Mutex<services::Gaps>,
 }
 
 impl Archive {
@@ -107,7 +108,8 @@ impl Archive {
         let (orders, taken): (_, Receiver<Order>) = mpsc::sync_channel(QUEUE_MAX);
         let last = writer.last();
         thread::Builder::new().name("audit".into()).spawn(move || writer.run(&taken))?;
-        Ok(Self { dir, orders, last, trouble, is_changed: AtomicBool::new(false), expiry: RwLock::default() })
+        let (is_changed, expiry, gaps) = Default::default();
+        Ok(Self { dir, orders, last, trouble, is_changed, expiry, gaps })
     }
 
     /// Stores the entry that was applied at `index`.
@@ -144,6 +146,10 @@ impl Archive {
         if self.orders.send(Order::Write { to_disk, done }).is_ok() {
             let _ = is_done.recv_timeout(WRITTEN_WITHIN);
         }
+    }
+
+    pub(crate) fn gaps(&self) -> MutexGuard<'_, services::Gaps> {
+        self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn trouble(&self) -> Option<String> {

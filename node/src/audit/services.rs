@@ -20,6 +20,8 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
 /// A fault is reported only if it persists after this delay, because a Raft snapshot that is being installed
 /// can look like a fault.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
+/// A gap is a fault once it has lasted this long, which covers two attempts to fetch it from the other nodes.
+const GAP_FILLED_WITHIN: Duration = Duration::from_secs(900);
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Backoff between exchanges until both cities have countersigned.
@@ -27,22 +29,57 @@ const EXCHANGE_RETRY: Backoff = Backoff { first: Duration::from_secs(1), longest
 /// The longest pause for a partner that does not answer.
 const EXCHANGE_RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Service that continuously verifies this node's audit files, and fails for as long as they are modified.
+/// The gaps in this node's audit log, each with when it was first seen, or `None` once it is acknowledged.
+/// Removed entries can be disguised as a gap, so an acknowledgement is not stored beside the files.
+#[derive(Debug, Default)]
+pub struct Gaps(BTreeMap<(u64, u64), Option<Instant>>);
+
+fn is_overdue(seen: Option<Instant>) -> bool {
+    seen.is_some_and(|at| at.elapsed() >= GAP_FILLED_WITHIN)
+}
+
+impl Gaps {
+    /// Notes the present gaps. Entries up to `complete_after` may never have been written.
+    pub fn update(&mut self, missing: &[(u64, u64)], complete_after: Option<u64>) {
+        let gaps = missing.iter().filter_map(|gap| Some((gap.0.max(complete_after?), gap.1)));
+        let seen = |gap| (gap, self.0.get(&gap).copied().unwrap_or(Some(Instant::now())));
+        self.0 = gaps.filter(|gap| gap.0 + 1 < gap.1).map(seen).collect();
+    }
+
+    /// Describes the first gap that has lasted too long.
+    pub fn fault(&self) -> Option<String> {
+        let ((after, before), _) = self.0.iter().find(|(_, seen)| is_overdue(**seen))?;
+        Some(format!("the entries between {after} and {before} are missing"))
+    }
+
+    /// Stops reporting the overdue gaps, because an auditor's verification shows them.
+    pub fn acknowledge(&mut self) {
+        self.0.values_mut().filter(|seen| is_overdue(**seen)).for_each(|seen| *seen = None);
+    }
+}
+
+/// Service that continuously verifies this node's audit files, and fails while they are modified or incomplete.
 pub struct AuditVerifier {
     archive: Arc<Archive>,
     proposer: Proposer,
     due: Instant,
     fault: Option<String>,
+    /// The last verification found an overdue gap.
+    has_gap: bool,
 }
 
 impl AuditVerifier {
     pub fn new(archive: Arc<Archive>, proposer: Proposer) -> Self {
-        Self { archive, proposer, due: Instant::now(), fault: None }
+        Self { archive, proposer, due: Instant::now(), fault: None, has_gap: false }
     }
 
-    async fn first_fault(&self) -> Result<Option<String>> {
+    async fn first_fault(&mut self) -> Result<Option<String>> {
         let (state, now) = (self.proposer.published.state(), self.proposer.clock.now());
+        let complete_after = state.audit.complete_after;
         let check = super::check(Some(self.archive.clone()), state, now).await?;
+        let mut gaps = self.archive.gaps();
+        gaps.update(&check.missing, complete_after);
+        self.has_gap = gaps.fault().is_some();
         Ok(check.changed.first().map(ToString::to_string))
     }
 }
@@ -69,7 +106,8 @@ impl Service for AuditVerifier {
             }
             self.due = Instant::now() + pause;
         }
-        self.fault.as_ref().map_or(Ok(()), |fault| Err(anyhow!("{fault}")))
+        let gap = self.archive.gaps().fault().filter(|_| self.has_gap);
+        self.fault.clone().or(gap).map_or(Ok(()), |fault| Err(anyhow!("{fault}")))
     }
 
     async fn wait(&mut self) {

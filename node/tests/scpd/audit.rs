@@ -10,6 +10,7 @@ use scp_model::{Actor, Command, Level, NodeId, Proposal, RequestId, Timestamp, c
 use scp_node::audit::{
     Archive,
     missed::{keep_page, newest_gap, page},
+    services::Gaps,
 };
 use scp_state::{
     State,
@@ -289,4 +290,16 @@ fn a_log_that_fills_before_its_entries_expire_warns() {
     fs::File::options().write(true).open(node.file()).and_then(|it| it.set_len(1800 << 20)).expect("a hole");
     assert_eq!(warning(88).as_deref(), Some("it is 88% full, and has space for 100 days instead of 400"));
     assert_eq!(warning(390), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gap_that_no_node_fills_is_a_fault_until_it_is_acknowledged() {
+    let (mut gaps, rebuilt_at) = (Gaps::default(), Some(9));
+    let lasting = Some("the entries between 20 and 30 are missing");
+    for (end, fault) in [(40, None), (30, None), (30, lasting), (30, None)] {
+        gaps.update(&[(0, 10), (20, end)], rebuilt_at);
+        assert_eq!(gaps.fault().as_deref(), fault);
+        gaps.acknowledge();
+        tokio::time::sleep(std::time::Duration::from_secs(900)).await;
+    }
 }

@@ -43,6 +43,7 @@ fn said() -> signed::Said {
         known_from: NOW.into(),
         project: None,
         holdings: vec![holding],
+        not_listed: Vec::new(),
         warnings: Vec::new(),
     })
 }

@@ -20,6 +20,9 @@ pub struct CatalogEntry {
     /// The SHA-256 of the release's package.
     pub digest: String,
     pub size_bytes: u64,
+    /// The package's data class, which the project that installs it in another city must have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_class: Option<String>,
     pub program: AppProgram,
     /// The runtime with the version that its publisher runs, such as `php8.2`.
     #[serde(default)]

@@ -128,6 +128,9 @@ pub struct Where {
     pub holdings: Vec<Holding>,
     /// Human-readable warnings about data that will have to move soon.
     pub warnings: Vec<String>,
+    /// The kinds of data that the list omits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_listed: Vec<String>,
 }
 
 /// An object that stores somebody's data on a node.

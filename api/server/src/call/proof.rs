@@ -22,6 +22,11 @@ pub enum Proof {
 }
 
 impl Proof {
+    /// Whether the caller is a client on the network, or another city.
+    pub(crate) fn is_remote(&self) -> bool {
+        matches!(self, Self::Token(_) | Self::Treaty(_))
+    }
+
     pub(crate) fn token(&self) -> Option<&Credential> {
         match self {
             Self::Token(token) => Some(token),

@@ -29,7 +29,7 @@ impl Call {
     pub async fn may_read(&self, access: Access, subject: Subject) -> Result<(), Problem> {
         let read = Command::RecordAccess(Box::new(RecordAccess { access, subject, abroad: None }));
         match self.state.approvals_of(self.actor(), &read, self.time()) {
-            Ok(_) => Ok(()),
+            Ok(_) => self.permit.confirm(self.age_ms).await,
             Err(need) => Err(self.unapproved(*need).await),
         }
     }

@@ -202,7 +202,10 @@ async fn ended(permit: Permit, good_for: Duration) -> &'static str {
     tokio::select! {
         biased;
         () = sleep(good_for) => "the access token has expired",
-        _ = permit.withdrawn(Expiry::Ends) => "access was revoked: the token, its user or the user's role is gone",
+        problem = permit.withdrawn(Expiry::Ends) => match problem.code == Code::NoQuorum.text() {
+            true => "this server has lost the quorum: connect through another one",
+            false => "access was revoked: the token, its user or the user's role is gone",
+        },
     }
 }
 

@@ -387,6 +387,16 @@ pub fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem>
     refuse_here(ban, format!("a copy of volume {}", volume.name), node)
 }
 
+/// Refuses a snapshot or copy of a volume that would take another project's data out of its policy.
+pub fn copy_keeps_policy(call: &Call, volume: ResourceId, project: ProjectId) -> Result<(), Problem> {
+    let Some(owner) = call.state.stricter_owner(volume, project) else { return Ok(()) };
+    let detail =
+        "the volume has data of another project, and a copy would not be under that project's policy";
+    Err(Problem::new(Code::DataForbidden, detail).remedy(format!(
+        "An administrator can give this project the same classes and clauses. To see them: scpctl project policy {owner}"
+    )))
+}
+
 fn refuse_here(ban: Option<Obstacle>, what: String, node: &Node) -> Result<(), Problem> {
     let Some(Obstacle::Residency { country, forbidden }) = ban else { return Ok(()) };
     let node = node.profile.name.clone();

@@ -21,6 +21,14 @@ use crate::{
     view,
 };
 
+/// Data that the city's state does not record.
+const NOT_LISTED: [&str; 4] = [
+    "mail that was queued before a policy excluded its server, or the relay was unset (scpctl mail queue)",
+    "the logs and mail of purged applications and load balancers on a server that is down or was removed",
+    "what root exported without a quorum",
+    "what leaves through a VM, an application, a share or iSCSI",
+];
+
 fn told(call: &Call, project: &Project) -> Answer {
     let shows_data = call.allowed(Action::WhereRead, Scope::Project(project.id));
     call.ok(&view::project_data(&call.state, project, call.cluster().now(), shows_data))
@@ -249,5 +257,6 @@ pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Pro
         project: project.map(|project| view::project_reference(&call.state, project.id)),
         holdings,
         warnings,
+        not_listed: NOT_LISTED.map(str::to_owned).into(),
     })
 }

@@ -37,7 +37,7 @@ const LOGS_REMOVED_WITHIN_MS: u64 = 60 * 1000;
 
 const LIMITS: [&str; 5] = [
     "Files are removed, and their blocks are not overwritten. Unencrypted data may be recoverable from a disk until they are reused.",
-    "Each server removes the logs and unpacked packages of applications without a confirmation. Queued mail and the logs of load balancers are not listed. The history of load stays for a week. The system's journal and libvirt's logs stay.",
+    "Each server removes unpacked packages, queued mail and the logs of applications and load balancers without a confirmation. The history of load stays for a week. The system's journal and libvirt's logs stay.",
     "The city does not know what users, guests and applications copied elsewhere, or what other projects copied from its shared images or backups.",
     "The city does not know disks that were taken out of a server, or copies of servers and backup folders made with other tools.",
     "Backups of the city's state that an administrator saved hold the project's settings and its wrapped key until they are deleted.",
@@ -52,7 +52,7 @@ pub(crate) fn erasure(
 ) -> v1::ProjectErasure {
     let mut left = in_state(state, id, record);
     left.extend(on_servers(state, id, record));
-    left.extend(logs_on_down_servers(state, id, record));
+    left.extend(logs_on_down_servers(state, record));
     left.extend(state.outside_copies().filter_map(|(number, copy)| outside(state, id, record, number, copy)));
     left.extend(retained(state, record));
     v1::ProjectErasure {
@@ -207,16 +207,9 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
     left.collect()
 }
 
-/// Lists the logs on servers that are down. A server that is up removes a deleted application's logs by
-/// itself, before it confirms the removal of the package.
-fn logs_on_down_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
-    let now = state.residency.holdings.iter().map(|((_, holding), held)| (*holding, held));
-    let mut all = now.chain(state.residency.past_holdings.iter().map(|it| (it.holding, &it.held)));
-    if !all.any(|(holding, held)| {
-        matches!(holding, Holding::Unit(Unit::Instance(_))) && held.project == Some(id)
-    }) {
-        return Vec::new();
-    }
+/// Lists the logs that servers which are down may have. A server that is up removes them by itself. Every
+/// project counts, because a deleted load balancer leaves no trace in the state.
+fn logs_on_down_servers(state: &State, record: &ProjectErasure) -> Vec<RemainingData> {
     let removed_by = record.started_at.plus_ms(LOGS_REMOVED_WITHIN_MS);
     let down = state
         .nodes

@@ -6,12 +6,12 @@ use scp_model::{
     residency::{self, LegalBasis, Location},
     tenancy::Project,
 };
-use scp_state::{State, feasibility::ban_of_app};
+use scp_state::State;
 
 use super::{node_reference, project_reference};
 use crate::{health::count, v1};
 
-/// The kind of the entries for the logs of applications, which are not holdings of the state.
+/// The kind of the entries for the logs of applications and load balancers, which are not holdings of the state.
 pub(super) const APP_LOGS: &str = "app_logs";
 
 pub(crate) fn project_data(
@@ -109,12 +109,23 @@ pub(crate) fn holdings(
     all
 }
 
-/// Lists the servers that may hold applications' logs. Any server that is allowed to serve an application can
-/// have its router's log, and the logs of ended instances. All other servers delete those logs.
+/// Lists the servers that may hold the logs of applications and load balancers: those that may serve them, and
+/// former servers until their erasure is confirmed. All other servers delete those logs.
 fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) -> bool) -> Vec<v1::Holding> {
     let mut entries = Vec::new();
-    for app in state.resources_and_trash_of(Kind::App).filter(|app| shows(app.project)) {
-        for node in state.nodes.values().filter(|node| ban_of_app(state, app.id, node).is_none()) {
+    let mut former = super::outside::entries(state, period, |owner| owner.is_none());
+    former.retain(|it| {
+        it.kind == Holding::Log.word() && it.outside.as_ref().is_some_and(|it| it.on_former_server)
+    });
+    for app in state.log_owners().filter(|app| shows(app.project)) {
+        let first = entries.len();
+        entries.extend(former.iter().filter(|it| app.created_at <= it.since.0).map(|server| v1::Holding {
+            kind: APP_LOGS.into(),
+            name: app.name.to_string(),
+            project: app.project.map(|project| project_reference(state, project)),
+            ..server.clone()
+        }));
+        for node in state.nodes.values().filter(|node| state.may_log_on(app, node)) {
             let since = app.created_at.max(node.joined_at);
             let held = Held { since, project: app.project, name: app.name.clone() };
             entries.extend((since <= period.at).then(|| v1::Holding {
@@ -124,6 +135,11 @@ fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) ->
                 in_trash: app.is_trashed(),
                 ..entry(state, Holding::Log, &held, state.location(node), period.at)
             }));
+        }
+        // The same servers may queue the application's mail, or hold its replicas.
+        if app.key().kind == Kind::App && state.app_settings().mail.is_some() {
+            let logs = entries[first..].to_vec();
+            entries.extend(logs.into_iter().map(|it| v1::Holding { kind: "mail_queue".into(), ..it }));
         }
     }
     entries

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result};
 use scp_host::replaced::packages_changed_at;
 use scp_model::{Digest, Kind, NodeId, ResourceId, app::order::InstanceRun};
-use scp_state::{State, feasibility::ban_of_app};
+use scp_state::State;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::{Applications, find_support};
@@ -115,12 +115,10 @@ impl Service for Upkeep {
         if self.cleaned_at.replace(Instant::now()).is_none() {
             self.connect_starting(&state).await?;
         }
-        // Remove an application's logs from a node where its project's policy forbids it, because logs are
-        // project data too.
-        let is_banned =
-            |app| state.nodes.get(&self.me).is_some_and(|me| ban_of_app(&state, app, me).is_some());
-        let allowed = state.resources_and_trash_of(Kind::App).filter(|app| !is_banned(app.id));
-        let owners = allowed.chain(state.resources_and_trash_of(Kind::LoadBalancer));
+        // Remove logs from a node where their project's policy forbids them, because logs are project data too.
+        let owners = state
+            .log_owners()
+            .filter(|it| state.nodes.get(&self.me).is_none_or(|me| state.may_log_on(it, me)));
         let (owners, archives) = (owners.map(|owner| owner.id).collect(), self.kept_archives(&state));
         let (apps, packages_changed_at) = (self.apps.clone(), packages_changed_at());
         let has_new_packages =

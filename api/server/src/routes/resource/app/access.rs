@@ -25,8 +25,7 @@ use crate::{
 
 const LINES: u64 = 200;
 const LINES_MAX: u64 = 5_000;
-/// A request for only this many recent milliseconds of log is not audited, because `--follow` makes one every
-/// second.
+/// A request for only this many recent milliseconds of log counts as a poll of `--follow`.
 const FOLLOWING_MS: u64 = 60_000;
 /// Timeout after which a node is listed as unreachable, so that `--follow` continues while a server fails.
 const LOG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
@@ -88,11 +87,10 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
     let mut invalid = Invalid::default();
     let lines_max = invalid.number("lines", query.lines, LINES, 1..=LINES_MAX);
     invalid.finish()?;
-    call.may_pass_here(Subject::Resource(key))?;
     let is_following =
         query.since_us.is_some_and(|us| call.cluster().now().since_ms(Timestamp(us / 1000)) < FOLLOWING_MS);
     match is_following {
-        true => call.may_read(Access::AppLog, Subject::Resource(key)).await?,
+        true => call.follow_log(Subject::Resource(key)).await?,
         false => call.look(Access::AppLog, Subject::Resource(key)).await?,
     }
     let v1::AppLogQuery { since_us, source, release, epoch, .. } = query;

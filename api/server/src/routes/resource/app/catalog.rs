@@ -14,6 +14,7 @@ use scp_model::{
         publication::{NeededDatabase, Publication, SignedOrigin},
     },
     command::ChangeResource,
+    residency::DataClass,
     resource::{Resource, Spec},
 };
 use scp_state::{State, apps::AppRecord};
@@ -170,6 +171,7 @@ fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
         release: it.release,
         digest: content.map(|content| content.digest.to_string()).unwrap_or_default(),
         size_bytes: content.map_or(0, |content| content.size_bytes),
+        data_class: Some(call.state.class_of_image(it.package).to_string()),
         program: (&it.program).into(),
         runtime_version: it.program.root_spec().map(|root| root.name.to_string()),
         packages: it.program.packages.iter().cloned().collect(),
@@ -226,7 +228,8 @@ pub(crate) async fn catalog_package(call: Call, Path(name): Path<String>) -> Ans
     download(&call, app, publication.package).await
 }
 
-/// Checks that the CA of a treaty's city vouches for an entry, and that the entry is about this package.
+/// Checks that the CA of a treaty's city vouches for an entry, that the entry is about this package, and that
+/// the package keeps its data class here.
 pub(super) fn verified_origin(
     state: &State,
     asked: &v1::AppOriginSet,
@@ -245,6 +248,14 @@ pub(super) fn verified_origin(
     let digest = state.compute.images.get(&package).map(|archive| archive.content.digest.to_string());
     if digest.as_ref() != Some(&entry.digest) {
         return Err(format!("{city} signed another package. Install it again"));
+    }
+    let class = entry.data_class.as_deref().map(str::parse::<DataClass>).transpose();
+    if let Some(class) =
+        class.map_err(|error| error.to_string())?.filter(|it| *it > state.class_of_image(package))
+    {
+        return Err(format!(
+            "is {class} data, and the project has no such class. Choose another project, or declare it: scpctl project policy --help"
+        ));
     }
     let name = Name::new(&entry.name).map_err(|error| error.to_string())?;
     Ok(SignedOrigin { city, name, release: entry.release, document: asked.document.clone() })

@@ -148,7 +148,9 @@ pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
 
 /// Deletes one of the caller's staged archives. If that fails, the archive expires.
 pub(super) async fn remove(call: &Call, id: &str) {
-    if let Some(archive) = stored(call, id) {
+    let Some(archive) = stored(call, id) else { return };
+    let decrypted = async { files::read(call, archive, 0).await.ok()?.try_next().await.ok()? };
+    if archive.uploaded_by.is_some() || decrypted.await.is_some() {
         let _ = call.step().commit(Command::DeleteArchive(DeleteArchive { id: archive.id })).await;
     }
 }

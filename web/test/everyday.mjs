@@ -97,6 +97,9 @@ export async function addAndRemoveDisk(admin) {
 }
 
 export async function longerPlots(admin) {
+  await admin.go("#/");
+  await admin.page.keyboard.press("End");
+  await admin.main.getByRole("img", { name: /^CPU/ }).waitFor();
   await openObject(admin, "servers", "n1");
   await admin.tab("Load");
   for (const [button, seconds] of Object.entries({ Day: 86_400, Week: 7 * 86_400 })) {

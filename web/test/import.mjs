@@ -1,11 +1,10 @@
 // `cargo xtask demo import`: a guest is imported in the console and operated through noVNC, before and after the loss of its server.
 import assert from "node:assert/strict";
 import { join } from "node:path";
-import { chromium } from "playwright-core";
 import { power, scpctl, settings, shell, until } from "./city.mjs";
 import { chooseFiles } from "./ova.mjs";
 import { clickAt, openScreen, operate } from "./screen.mjs";
-import { findings, Visitor } from "./visitor.mjs";
+import { findings, launch, Visitor } from "./visitor.mjs";
 
 const VM = "registry";
 const logShows = (pattern) =>
@@ -46,10 +45,7 @@ async function loseServer(admin) {
   await admin.screenshot("after-failover");
 }
 
-const browser = await chromium.launch({
-  executablePath: "/usr/bin/chromium",
-  args: ["--no-proxy-server", "--disable-gpu"],
-});
+const browser = await launch();
 try {
   const admin = await Visitor.open(browser, "import");
   await admin.expecting(["401"], () => admin.logIn());

@@ -1,6 +1,5 @@
 // `cargo xtask test console`, and with the mode `demo`, `cargo xtask demo console`.
 import { rmSync } from "node:fs";
-import { chromium } from "playwright-core";
 import { develop } from "../dev.mjs";
 import { log, settings, shell } from "./city.mjs";
 import { crawl } from "./crawl.mjs";
@@ -9,7 +8,7 @@ import { importVm } from "./ova.mjs";
 import { asNeighbour } from "./roles.mjs";
 import { operateScreen } from "./screen.mjs";
 import { runTasks } from "./tasks.mjs";
-import { findings, Visitor, visit } from "./visitor.mjs";
+import { findings, launch, Visitor, visit } from "./visitor.mjs";
 
 async function work(admin) {
   await admin.step("logged in", journey.logIn);
@@ -41,7 +40,7 @@ async function checkCommands() {
   const filled = (command) => command.replace(/\b[A-Z]+\b/g, (word) => examples[word] ?? word);
   // After `--`, the option would be an argument, and the command would run.
   const withHelp = (command) => filled(command).replace(/ -- |$/, " --help$&");
-  await shell([...findings.commands].map((command) => `${withHelp(command)} >/dev/null`).join("\n"));
+  for (const command of findings.commands) await shell(withHelp(command));
   log(`scpctl accepts the ${findings.commands.size} commands that forms showed`);
 }
 
@@ -62,8 +61,7 @@ async function run(browser) {
 
 if (settings.kept) settings.url = await develop(settings.url, "once");
 else rmSync(settings.screenshots, { recursive: true, force: true });
-const args = ["--no-proxy-server", "--disable-gpu"];
-const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args });
+const browser = await launch();
 try {
   await (settings.mode === "demo" ? runTasks(browser) : run(browser));
   await checkCommands();

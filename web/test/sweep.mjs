@@ -4,6 +4,7 @@ import { scpctl, settings, shell, until } from "./city.mjs";
 import { crawl } from "./crawl.mjs";
 import { openObject } from "./journey.mjs";
 import { DESKTOP, PHONE, Visitor } from "./visitor.mjs";
+import { replicated } from "./workloads.mjs";
 
 export const VARIANTS = {
   "light-desktop-en": { colorScheme: "light", viewport: DESKTOP, locale: "en-GB", forms: true },
@@ -140,10 +141,8 @@ export async function firstLoadKib(browser) {
 }
 
 async function addKeypairs({ count, key }) {
-  const headers = {
-    "Content-Type": "application/json",
-    "X-CSRF-Token": (await (await fetch("/v1/session")).json()).csrf_token,
-  };
+  const headers = { "Content-Type": "application/json", "X-Scp-Browser-Key": localStorage.getItem("scp.browser-key") };
+  headers["X-CSRF-Token"] = (await (await fetch("/v1/session", { headers })).json()).csrf_token;
   for (let from = 0; from < count; from += 500) {
     const body = (at) => ({ name: `key-${from + at}`, project: "library", public_key: key });
     const changes = Array.from({ length: 500 }, (_, at) => ({ method: "POST", path: "/v1/keypairs", body: body(at) }));
@@ -165,6 +164,9 @@ export async function longListMs(admin) {
   await shell("scpctl project quota library --keypairs 10000");
   await admin.page.evaluate(addKeypairs, { count: 10_000, key: KEY });
   assert.equal((await scpctl("project show library")).usage.keypairs, 10_000);
+  // Resyncs, and the stream of these keys' events, would compete with the measurement.
+  await replicated();
+  await admin.page.reload();
   const times = [];
   while (times.length < 5) {
     await admin.go("#/account");

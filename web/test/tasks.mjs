@@ -1,7 +1,7 @@
 // Runs and counts the named tasks of `demo console`. Each file of tasks/ exports `tasks`, a list of:
 //
 //   name     lower case with hyphens; SCP_CONSOLE_TASKS selects by it, and it names the screenshot
-//   run      async (admin, browser); the administrator is logged in, on the overview
+//   run      async (admin, browser); the administrator is logged in, on the page Account, which loads the least
 //   needs    the names of tasks whose objects it uses; they run first, once for each city
 //   stage    one of STAGES; "main" when absent
 //   isCheck  it has to pass, but is no administrator's task and is not counted as one
@@ -27,11 +27,13 @@ export async function loadTasks() {
   return tasks;
 }
 
-/** Each task has its own browser context, so that it inherits no open form, language or session. */
-async function attempt(browser, task) {
-  const admin = await Visitor.open(browser, "tasks");
+/** Each task has its own tab in one session, so that it inherits no open form. */
+async function attempt(session, task) {
+  const browser = session.browser();
+  const admin = new Visitor("tasks", await session.newPage());
   try {
-    await admin.logIn();
+    await admin.page.goto(`${settings.url}#/account`);
+    await admin.page.locator(".shell h1").waitFor();
     await task.run(admin, browser);
     await admin.screenshot(task.name);
     remember(`passed ${task.name}`, true);
@@ -41,13 +43,15 @@ async function attempt(browser, task) {
     await admin.screenshot(`FAILED-${task.name}`).catch(() => undefined);
     return false;
   } finally {
-    for (const context of browser.contexts()) await context.close();
+    for (const it of [...session.pages(), ...browser.contexts()]) if (it !== session) await it.close();
   }
 }
 
 export async function runTasks(browser) {
   const tasks = await loadTasks();
   const selection = new RegExp(settings.tasks ?? "");
+  const { page } = await (await Visitor.open(browser, "tasks")).logIn();
+  await page.close();
   const passed = new Map();
   async function run(name) {
     if (passed.has(name)) return passed.get(name);
@@ -55,7 +59,7 @@ export async function runTasks(browser) {
     passed.set(name, false);
     const missing = [];
     for (const need of tasks.get(name).needs ?? []) if (!(await run(need))) missing.push(need);
-    passed.set(name, missing.length === 0 && (await attempt(browser, tasks.get(name))));
+    passed.set(name, missing.length === 0 && (await attempt(page.context(), tasks.get(name))));
     const line = `${passed.get(name) ? "passed" : "FAILED"} ${name}${missing.length ? `: it needs ${missing}` : ""}`;
     log(line);
     if (!passed.get(name)) findings.failures.push(line);

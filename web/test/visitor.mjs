@@ -2,6 +2,7 @@
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import axe from "axe-core";
+import { chromium } from "playwright-core";
 import { log, SOON_MS, settings } from "./city.mjs";
 
 /** What all visitors found. */
@@ -14,9 +15,18 @@ export const findings = {
   figures: {},
 };
 
+/** Also logs the finding, which shows the step that has caused it. */
+function note(kind, text) {
+  findings[kind].push(text);
+  log(text);
+}
+
 const WCAG = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "best-practice"];
 export const DESKTOP = { width: 1280, height: 860 };
 export const PHONE = { width: 360, height: 740 };
+
+export const launch = () =>
+  chromium.launch({ executablePath: "/usr/bin/chromium-headless-shell", args: ["--no-proxy-server", "--disable-gpu"] });
 
 export class Visitor {
   /** HTTP statuses, or other parts of a console message, that the present step provokes. */
@@ -31,16 +41,16 @@ export class Visitor {
 
   constructor(name, page) {
     Object.assign(this, { name, page, main: page.getByRole("main"), dialog: page.locator("dialog[open], .form-page") });
-    page.on("pageerror", (error) => findings.errors.push(`${name}: ${error.stack}`));
-    page.on("dialog", (dialog) => findings.errors.push(`${name}: a script opened a dialog: ${dialog.message()}`));
+    page.on("pageerror", (error) => note("errors", `${name}: ${error.stack}`));
+    page.on("dialog", (dialog) => note("errors", `${name}: a script opened a dialog: ${dialog.message()}`));
     page.on("console", (message) => {
       const isExpected = this.expected.some((part) => message.text().includes(part));
       if (message.type() === "error" && !isExpected)
-        findings.errors.push(`${name}: ${message.text()} ${message.location().url}`);
+        note("errors", `${name}: ${message.text()} ${message.location().url}`);
     });
     page.on("request", (request) => {
       const isOurs = request.url().startsWith(settings.url) || request.url().startsWith("blob:");
-      if (!isOurs) findings.errors.push(`${name}: a request to another host: ${request.url()}`);
+      if (!isOurs) note("errors", `${name}: a request to another host: ${request.url()}`);
     });
   }
 
@@ -136,6 +146,8 @@ export class Visitor {
     await this.dialog.locator("[type=submit]").click();
     await this.page.waitForFunction(
       () => !document.querySelector("form.dialog-content") || document.querySelector(".dialog-content [role=alert]"),
+      undefined,
+      { polling: 100 },
     );
     const refusal = await this.dialog.getByRole("alert").allInnerTexts();
     if (refusal.length > 0) throw new Error(`${name} was refused: ${refusal}`);
@@ -161,17 +173,26 @@ export class Visitor {
     await this.settle();
     // Evaluation by the debugger is not subject to the content security policy.
     if (!(await this.page.evaluate(() => "axe" in window))) await this.page.evaluate(axe.source);
-    const found = await this.page.evaluate(async (tags) => {
-      const { violations } = await window.axe.run({ runOnly: tags, resultTypes: ["violations"] });
-      const isWider = (element) => element.scrollWidth > element.clientWidth + 1;
-      return {
-        violations: violations.map((it) => `${it.id}: ${it.nodes[0].html.slice(0, 200)} ${it.nodes[0].failureSummary}`),
-        overflows: [document.documentElement, ...document.querySelectorAll(".dialog-body, .table")].some(isWider),
-      };
-    }, WCAG);
+    // The sidebar is the same on all screens.
+    const exclude = /^(overview|menu)$/.test(screen) ? [] : [".sidebar li"];
+    const found = await this.page.evaluate(
+      async ([runOnly, exclude]) => {
+        // The page behind a dialog is inert.
+        const scope = document.querySelector("dialog:modal") ?? { exclude };
+        const { violations } = await window.axe.run(scope, { runOnly, resultTypes: ["violations"] });
+        const isWider = (element) => element.scrollWidth > element.clientWidth + 1;
+        return {
+          violations: violations.map(
+            (it) => `${it.id}: ${it.nodes[0].html.slice(0, 200)} ${it.nodes[0].failureSummary}`,
+          ),
+          overflows: [document.documentElement, ...document.querySelectorAll(".dialog-body, .table")].some(isWider),
+        };
+      },
+      [WCAG, exclude],
+    );
     findings.screens.add(screen);
-    findings.violations.push(...found.violations.map((text) => `${this.name}, ${screen}: ${text}`));
-    if (found.overflows) findings.errors.push(`${this.name}, ${screen}: it is wider than the window`);
+    for (const text of found.violations) note("violations", `${this.name}, ${screen}: ${text}`);
+    if (found.overflows) note("errors", `${this.name}, ${screen}: it is wider than the window`);
     if (settings.mode === "demo") await this.screenshot(screen);
   }
 
@@ -180,7 +201,7 @@ export class Visitor {
     const fullPage = (await this.page.getByRole("dialog").count()) === 0;
     // Otherwise the top bar is in the middle of the picture.
     if (fullPage) await this.page.evaluate(() => scrollTo(0, 0));
-    await this.page.screenshot({ path: join(settings.screenshots, this.name, `${screen}.png`), fullPage });
+    await this.page.screenshot({ path: join(settings.screenshots, this.name, `${screen}.jpg`), fullPage });
   }
 
   /** Saves the window as a picture for the manual. With REWRITE=1 it replaces the one in docs/images. */

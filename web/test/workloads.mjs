@@ -12,6 +12,11 @@ export const serve = (kind) => shell(`unshare -m bash '${repository}web/test/ser
 export const file = (name, content) => ({ name, mimeType: "application/octet-stream", buffer: Buffer.from(content) });
 export const shows = (words, check) => until(`${words}: ${check}`, async () => check(await scpctl(words)));
 export const settled = (app) => shows(`app show ${app}`, (it) => it.phase === "running" && !it.next_release);
+export const replicated = () =>
+  until(
+    "all data has its replicas",
+    async () => !/_under_replicated/.test(await shell("scpctl --output json status || true")),
+  );
 export const closeResult = (admin) => admin.dialog.getByRole("button", { name: "Close", exact: true }).click();
 
 export async function fetchPage(app, path = "", options = "") {

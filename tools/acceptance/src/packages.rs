@@ -68,6 +68,8 @@ pub enum Step {
     Sovereignty,
     /// Running a town hall's own services.
     Townhall,
+    /// Making a signed repository of packages.
+    Upgrade,
 }
 
 /// Every package that any step needs: which, for what, and why. No name has a version: the machine's release chooses it.
@@ -92,6 +94,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesideSerf, "serf", "the peer that gossip is measured beside"),
     (Step::BesideSerf, "util-linux", "unshare, for a network and a process tree of its own"),
     (Step::Browser, "chromium", "opens the pages of runs, in tests"),
+    (Step::Browser, "chromium-headless-shell", "drives the console, in half of the full browser's time"),
     (Step::Build, "gcc", "links Rust programs and compiles the C inside crates"),
     (Step::Build, "libc6-dev", "headers for gcc"),
     (Step::Build, "libvirt-dev", "headers of libvirt, for the compute driver"),
@@ -226,6 +229,8 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Townhall, "libwrap0", "a library of sshd, which is only unpacked"),
     (Step::Townhall, "nginx", "the reverse proxy in front of the city"),
     (Step::Townhall, "postfix", "the mail relay"),
+    (Step::Upgrade, "dpkg-dev", "indexes a repository of packages"),
+    (Step::Upgrade, "gnupg", "signs that repository"),
     (Step::Verify, "nodejs", "checks the examples' JavaScript"),
     (Step::Verify, "php-cli", "checks the examples' PHP"),
     (Step::Verify, "python3-venv", "holds ruff and mypy, which check the examples' Python"),

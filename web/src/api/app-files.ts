@@ -73,6 +73,17 @@ export async function getFile(app: App, path: string, kind: FileEntry["kind"], o
   return pipe.finish();
 }
 
+/** What a persistent application has written at or below a path, which a share there would hide. As `scpctl app mount` checks. */
+export async function writtenAt(app: App, path: string): Promise<string | undefined> {
+  if (!app.persistent_share || !app.release) return undefined;
+  const list = await getFile(app, "/run/scp/changes.json", "file", () => undefined);
+  const changes: { path: string; files: number }[] = JSON.parse(await list.text());
+  const asDirectory = (it: string) => `${it.replace(/\*$/, "")}/`.replace(/\/(\.?\/)+/g, "/");
+  const isBelow = (inner: string, outer: string) => asDirectory(inner).startsWith(asDirectory(outer));
+  const overlaps = (written: string) => isBelow(written, path) || (written.endsWith("/") && isBelow(path, written));
+  return changes.find((it) => it.files > 0 && overlaps(it.path))?.path;
+}
+
 /** The file appears only when it is complete. A replaced one keeps its owner and mode; a new one gets its directory's owner. */
 export async function putFile(
   app: App,

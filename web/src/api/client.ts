@@ -1,7 +1,7 @@
 // Requests to the public API of the node that served the page, with the session's cookie.
 
 import { t } from "../i18n";
-import { store } from "../store";
+import { preference, store } from "../store";
 import { CODED, parse } from "./coded";
 import type { Api } from "./types";
 
@@ -29,6 +29,15 @@ export function url(path: string, query: Query): string {
   return text ? `${path}${path.includes("?") ? "&" : "?"}${text}` : path;
 }
 
+/** The session's cookie is valid only with this key. Browsers send cookies to all ports, but separate their storage. */
+const browserKey = preference("browser-key");
+if (!browserKey.get()) browserKey.set(crypto.randomUUID());
+
+/** For requests that cannot have headers. */
+export const withKey = (path: string) => url(path, { browser_key: browserKey.get() });
+
+export const socketUrl = (path: string) => `${location.origin.replace(/^http/, "ws")}${withKey(path)}`;
+
 function failure(status: number, body: string): ApiError {
   try {
     const error = new ApiError(parse(body));
@@ -41,7 +50,9 @@ function failure(status: number, body: string): ApiError {
 }
 
 export async function request(path: string, init: RequestInit): Promise<Response> {
-  const response = await fetch(path, init).catch(() => {
+  const headers = new Headers(init.headers);
+  headers.set("X-Scp-Browser-Key", browserKey.get());
+  const response = await fetch(path, { ...init, headers }).catch(() => {
     throw unreachable();
   });
   if (!response.ok) throw failure(response.status, await response.text());
@@ -140,6 +151,7 @@ function sendBytes<T>(method: Method, path: string, id: string, bytes: Blob, onS
   return new Promise<T>((resolve, reject) => {
     const call = new XMLHttpRequest();
     call.open(method, path);
+    call.setRequestHeader("X-Scp-Browser-Key", browserKey.get());
     call.setRequestHeader("X-CSRF-Token", session.get()?.csrf_token ?? "");
     if (method === "PATCH") call.setRequestHeader("X-Scp-Consistency", "stale");
     call.setRequestHeader("X-Scp-Messages", "coded");

@@ -39,9 +39,9 @@ export const useGet = <T>(path: string | false, freshness?: Freshness) =>
 /** The API's longest page. */
 export const LIMIT_MAX = 1000;
 
-/** The first thousand objects of a list: for choices and pictures. */
+/** All objects of a list: for choices and pictures. */
 export const useItems = <T>(path: string | false) =>
-  useLoad(path, async () => (await get<Page<T>>(url(String(path), { limit: LIMIT_MAX }))).items);
+  useLoad(path, () => scan<T>(String(path), Number.POSITIVE_INFINITY, () => true));
 
 /** For the few lists that have no pages. */
 export const useAll = <T>(path: string | false) => useLoad(path, async () => (await get<Page<T>>(String(path))).items);

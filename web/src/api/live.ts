@@ -1,26 +1,44 @@
 // Keeps the page current: every event of the city, and a timer, make the visible data load again.
 
 import { store } from "../store";
-import { asApiError, read } from "./client";
+import { asApiError, read, withKey } from "./client";
 import { CODED, parse } from "./coded";
 import type { Api } from "./types";
 
 /** A burst of events causes one reload. */
 const SETTLE_MS = 400;
+/** The same for the status, for which the servers probe every service. */
+const STATUS_SETTLE_MS = 2000;
 /** For what changes without an event, such as load and lag. */
 const POLL_MS = 5000;
 /** A node that has lost its power closes no connection. */
 const SILENCE_MS = 10_000;
 
 const revision = store(0);
-/** As `revision`, but never paused: the page has to notice a server that stops answering during a deletion. */
+/** As `revision`, but slower and never paused: the page has to notice a server that stops answering during a deletion. */
 export const pulse = store(0);
 /** Set while a page's own object is being deleted: loading that again could only fail. */
 export const isPaused = store(false);
 
+const refreshStatus = () => pulse.set(pulse.get() + 1);
+const refreshPage = () => isPaused.get() || revision.set(revision.get() + 1);
+
 export function refresh(): void {
-  pulse.set(pulse.get() + 1);
-  if (!isPaused.get()) revision.set(revision.get() + 1);
+  refreshStatus();
+  refreshPage();
+}
+
+/** Calls within the delay cause one run. */
+function batched(run: () => void, delayMs: number): () => void {
+  let isDue = false;
+  return () => {
+    if (isDue) return;
+    isDue = true;
+    setTimeout(() => {
+      isDue = false;
+      run();
+    }, delayMs);
+  };
 }
 
 export interface CityState {
@@ -49,17 +67,14 @@ export async function loadStatus(): Promise<void> {
 /** Returns the function that stops it. A hidden tab holds no stream: browsers allow only six connections to a host. */
 export function follow(): () => void {
   let stream: EventSource | undefined;
-  let settling: number | undefined;
+  const reloads = [batched(refreshPage, SETTLE_MS), batched(refreshStatus, STATUS_SETTLE_MS)];
   const soon = () => {
-    settling ??= setTimeout(() => {
-      settling = undefined;
-      refresh();
-    }, SETTLE_MS);
+    for (const reload of reloads) reload();
   };
   const listen = () => {
     const isClosed = !stream || stream.readyState === EventSource.CLOSED;
     if (!isClosed || document.hidden || !city.get()?.answers) return;
-    stream = new EventSource("/v1/events/watch?consistency=stale");
+    stream = new EventSource(withKey("/v1/events/watch?consistency=stale"));
     for (const name of ["event", "resync"]) stream.addEventListener(name, soon);
   };
   const tick = () => {
@@ -73,14 +88,17 @@ export function follow(): () => void {
   listen();
   return () => {
     clearInterval(timer);
-    clearTimeout(settling);
     document.removeEventListener("visibilitychange", tick);
     stream?.close();
   };
 }
 
-/** Runs `load` now and after every change, never twice at the same time. Returns the function that stops it. */
-export function onEveryChange(load: () => Promise<unknown>, changes = revision): () => void {
+/** Runs `load` after every change, never twice at the same time. Returns the function that stops it. */
+export function onEveryChange(
+  load: () => Promise<unknown>,
+  changes = revision,
+  first: "now" | "later" = "now",
+): () => void {
   let state: "idle" | "loading" | "outdated" | "stopped" = "idle";
   const done = () => {
     if (state === "stopped") return;
@@ -94,7 +112,7 @@ export function onEveryChange(load: () => Promise<unknown>, changes = revision):
     if (isIdle) load().then(done, done);
   };
   const unsubscribe = changes.subscribe(run);
-  run();
+  if (first === "now") run();
   return () => {
     state = "stopped";
     unsubscribe();

@@ -1,7 +1,7 @@
 // Tasks with a terminal, in an application's sandbox: a shell, or a script that transfers bytes.
 import { t } from "../i18n";
 import { ByteReader, interrupted } from "./bytes";
-import { get, send, sleep } from "./client";
+import { get, send, sleep, socketUrl } from "./client";
 import type { Api, App } from "./types";
 
 const WAIT_MS = 120_000;
@@ -24,7 +24,7 @@ async function awaitTask<T>(app: App, number: number, check: (task: Api["AppTask
 
 const connect = (path: string) =>
   new Promise<WebSocket | false>((resolve) => {
-    const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}${path}`);
+    const socket = new WebSocket(socketUrl(path));
     socket.binaryType = "arraybuffer";
     socket.onopen = () => resolve(socket);
     socket.onclose = () => resolve(false);

@@ -11,8 +11,7 @@ export const catalog: Catalog = {
     "Δίσκος (qcow2, raw, VMDK, VHD, VHDX, VDI) ή εικόνα ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
     "Πλήρες αντίγραφο λαμβάνεται καθημερινά και οι αλλαγές αποθηκεύονται κάθε λεπτό. Μπορεί να επανέλθει κάθε στιγμή των τελευταίων επτά ημερών.",
-  "A language model wrote this translation. Messages from the servers are in English.":
-    "Η μετάφραση γράφτηκε από γλωσσικό μοντέλο. Τα μηνύματα των διακομιστών είναι στα αγγλικά.",
+  "A language model wrote this translation.": "Η μετάφραση γράφτηκε από γλωσσικό μοντέλο.",
   "A lower quota stops nothing that exists already.": "Ένα χαμηλότερο όριο δεν σταματά τίποτα που υπάρχει ήδη.",
   "A new database takes about a minute.": "Μια νέα βάση χρειάζεται περίπου ένα λεπτό.",
   "A new release starts without this variable.": "Ξεκινά νέα έκδοση χωρίς αυτή τη μεταβλητή.",
@@ -172,6 +171,7 @@ export const catalog: Catalog = {
   Application: "Εφαρμογή",
   "Application instance": "Στιγμιότυπο εφαρμογής",
   "Application logs": "Αρχεία καταγραφής εφαρμογής",
+  "Queued mail": "Email σε ουρά",
   Applications: "Εφαρμογές",
   Approve: "Έγκριση",
   "As configured": "Σύμφωνα με τις ρυθμίσεις",

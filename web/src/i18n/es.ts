@@ -11,8 +11,7 @@ export const catalog: Catalog = {
     "Un disco (qcow2, raw, VMDK, VHD, VHDX, VDI) o una imagen ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
     "Se hace una copia completa al día y los cambios se guardan cada minuto. Se puede restaurar cualquier momento de los últimos siete días.",
-  "A language model wrote this translation. Messages from the servers are in English.":
-    "Un modelo de lenguaje escribió esta traducción. Los mensajes de los servidores están en inglés.",
+  "A language model wrote this translation.": "Un modelo de lenguaje escribió esta traducción.",
   "A lower quota stops nothing that exists already.": "Una cuota menor no detiene nada de lo que ya existe.",
   "A new database takes about a minute.": "Una base de datos nueva tarda cerca de un minuto.",
   "A new release starts without this variable.": "Se inicia una nueva versión sin esta variable.",
@@ -170,6 +169,7 @@ export const catalog: Catalog = {
   Application: "Aplicación",
   "Application instance": "Instancia de aplicación",
   "Application logs": "Registros de aplicación",
+  "Queued mail": "Correo en cola",
   Applications: "Aplicaciones",
   Approve: "Aprobar",
   "As configured": "Según la configuración",

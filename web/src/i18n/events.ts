@@ -1,7 +1,7 @@
 // An event's sentence and colour.
 import type { Api } from "../api/types";
 import { t } from ".";
-import { capitalised, say } from "./said";
+import { capitalised, type Part, partsOf } from "./said";
 import { phase, type Tone } from "./words";
 
 /** The bookkeeping of replicas, which the overview leaves out. */
@@ -18,10 +18,14 @@ export function eventTone({ kind, details }: Api["Event"]): Tone {
 }
 
 /** `names`: those of deleted objects, by id. */
-export function eventSentence(event: Api["Event"], names: Map<string, string>): string {
-  if (/^app.settings$/.test(event.subject.kind)) return t("The city's settings for applications were changed");
+export function eventSentence(event: Api["Event"], names: Map<string, string>): Part[] {
+  if (/^app.settings$/.test(event.subject.kind))
+    return [{ text: t("The city's settings for applications were changed") }];
   const { id } = event.subject;
-  return capitalised(say(event.message).replace(id, () => names.get(id) ?? id.slice(0, 8)));
+  const named = (text: string) => text.replace(id, () => names.get(id) ?? id.slice(0, 8));
+  return partsOf(event.message)
+    .filter((it) => it.text)
+    .map((it, at) => ({ ...it, text: at === 0 ? capitalised(named(it.text)) : named(it.text) }));
 }
 
 export function namesIn(events: Api["Event"][]): Map<string, string> {

@@ -11,8 +11,7 @@ export const catalog: Catalog = {
     "Um disco (qcow2, raw, VMDK, VHD, VHDX, VDI) ou uma imagem ISO.",
   "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.":
     "É feita uma cópia completa por dia e as alterações são guardadas a cada minuto. Pode restaurar qualquer momento dos últimos sete dias.",
-  "A language model wrote this translation. Messages from the servers are in English.":
-    "Esta tradução foi escrita por um modelo de linguagem. As mensagens dos servidores estão em inglês.",
+  "A language model wrote this translation.": "Esta tradução foi escrita por um modelo de linguagem.",
   "A lower quota stops nothing that exists already.": "Uma quota menor não interrompe nada do que já existe.",
   "A new database takes about a minute.": "Uma base de dados nova demora cerca de um minuto.",
   "A new release starts without this variable.": "Arranca uma nova versão sem esta variável.",
@@ -170,6 +169,7 @@ export const catalog: Catalog = {
   Application: "Aplicação",
   "Application instance": "Instância de aplicação",
   "Application logs": "Registos de aplicação",
+  "Queued mail": "E-mail em fila",
   Applications: "Aplicações",
   Approve: "Aprovar",
   "As configured": "Conforme a configuração",

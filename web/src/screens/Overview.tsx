@@ -1,5 +1,6 @@
 // The first page: the services, incidents, the checklist, the servers, capacity and events.
 
+import { useEffect, useRef, useState } from "preact/hooks";
 import { may, projectName, projects, scope } from "../api/access";
 import { useItems } from "../api/hooks";
 import { city } from "../api/live";
@@ -140,6 +141,18 @@ function Capacity({ status }: { status: Api["Status"] }) {
   );
 }
 
+/** The plots end the page and query every server, so they load only when the user scrolls to them. */
+function CityLoad() {
+  const place = useRef<HTMLDivElement>(null);
+  const [isNear, setNear] = useState(false);
+  useEffect(() => {
+    const observer = new IntersectionObserver((all) => all.some((it) => it.isIntersecting) && setNear(true));
+    if (place.current) observer.observe(place.current);
+    return () => observer.disconnect();
+  }, []);
+  return <div ref={place}>{isNear && <History kind="city" />}</div>;
+}
+
 function Overview() {
   const status = useStore(city)?.status;
   const workloads = useWorkloads();
@@ -150,6 +163,7 @@ function Overview() {
   const checklist = may.administer() && status.health !== "unavailable" && (
     <Checklist key="checklist" status={status} />
   );
+  const isLoading = may.seeWorkloads() && !workloads.data && !workloads.error;
   const server = status.nodes.find(({ id }) => id === status.answered_by)?.name;
   const about = [
     `${status.city}, ${country(status.country)}`,
@@ -173,7 +187,7 @@ function Overview() {
           <Events limit={50} highlights={8} project={scope.get()} />
         </Section>
       )}
-      {may.seeServers() && <History kind="city" />}
+      {may.seeServers() && !isLoading && <CityLoad />}
     </>
   );
 }

@@ -1,5 +1,5 @@
 // The import and the export of dumps.
-import { send, url } from "../api/client";
+import { send, url, withKey } from "../api/client";
 import { useItems } from "../api/hooks";
 import type { Api, Database } from "../api/types";
 import { fileArgument, on, option } from "../forms/command";
@@ -26,7 +26,7 @@ const fileName = (database: Database) => `${database.name}.${database.engine ===
 const fileOf = (it: Operation) => (it.report.result as { file?: string } | undefined)?.file;
 
 const Download = ({ database, file }: { database: Database; file?: string }) => (
-  <a href={`/v1/files/${file}`} download={fileName(database)}>
+  <a href={withKey(`/v1/files/${file}`)} download={fileName(database)}>
     {t("Download {name}", { name: fileName(database) })}
   </a>
 );

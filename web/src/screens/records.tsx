@@ -52,9 +52,13 @@ function Countries({ holdings }: { holdings: Api["Holding"][] }) {
         const here = holdings.filter((it) => it.country === code);
         const isForbidden = here.some((it) => it.forbidden);
         return (
-          <li key={code} class={`hero card ${isForbidden ? "bad" : "good"}`}>
+          <li key={code} class={`hero card ${isForbidden ? "bad" : code === "ZZ" ? "idle" : "good"}`}>
             <p class="sentence">{country(code)}</p>
-            <p class="muted">{basis(here[0]?.legal_basis ?? "none")}</p>
+            <p class="muted">
+              {code === "ZZ"
+                ? t("Downloads, and other copies whose country was not stated")
+                : basis(here[0]?.legal_basis ?? "none")}
+            </p>
             <p class="muted">
               {t("Servers")}: {new Set(here.filter((it) => !it.outside).map((it) => it.node.id)).size} · {t("Replicas")}
               : {here.length}

@@ -40,7 +40,7 @@ export function TunnelEncryption() {
     on: t("The traffic of VMs between servers is encrypted with WireGuard."),
   };
   return (
-    <div class="notice row">
+    <div class="notice idle row">
       {text[tunnels.encryption]}
       <ActionButton action={switchOf(tunnels)} />
     </div>

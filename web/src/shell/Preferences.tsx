@@ -30,9 +30,7 @@ export function Preferences() {
           </select>
         )}
       </Labelled>
-      {!isEnglish() && (
-        <p class="hint">{t("A language model wrote this translation. Messages from the servers are in English.")}</p>
-      )}
+      {!isEnglish() && <p class="hint">{t("A language model wrote this translation.")}</p>}
     </div>
   );
 }

@@ -19,7 +19,8 @@ import { type Entry, visibleSections } from "./sections";
 
 function useLiveData() {
   useEffect(() => {
-    const stops = [follow(), onEveryChange(loadStatus, pulse), onEveryChange(loadViewer)];
+    // The login has just loaded both.
+    const stops = [follow(), ...[loadStatus, loadViewer].map((load) => onEveryChange(load, pulse, "later"))];
     return () => {
       for (const stop of stops) stop();
     };
@@ -155,6 +156,7 @@ function Sidebar({ current, onNavigate }: { current?: Entry; onNavigate(): void 
 function OtherServers({ status }: Pick<CityState, "status">) {
   useStore(route);
   const others = status.nodes.filter((node) => node.id !== status.answered_by && node.phase !== "down");
+  others.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   if (others.length === 0)
     return <p>{t("If the city has another server, open its address. Your administrator knows it.")}</p>;
   return (

@@ -3,23 +3,33 @@ import { may } from "../api/access";
 import type { Label } from "../i18n";
 import { manual } from "../manual";
 import { account, tokens } from "../screens/account";
-import { apps } from "../screens/apps";
 import { backups } from "../screens/backup";
-import { balancers } from "../screens/balancers";
-import { cities } from "../screens/cities";
-import { approvals, citySettings, departments, privacy } from "../screens/city-screens";
-import { databases } from "../screens/databases";
-import { externalNetworks, floatingIps, securityGroups } from "../screens/firewall";
 import { flavors, images, keypairs } from "../screens/images";
-import { networks } from "../screens/networks";
 import { overview } from "../screens/Overview";
-import { projectList } from "../screens/projects";
-import { audit, events, where } from "../screens/records";
+import {
+  approvals,
+  apps,
+  audit,
+  balancers,
+  cities,
+  citySettings,
+  databases,
+  departments,
+  events,
+  externalNetworks,
+  floatingIps,
+  networks,
+  privacy,
+  projectList,
+  securityGroups,
+  shares,
+  trash,
+  vms,
+  volumes,
+  where,
+} from "../screens/on-demand";
 import { servers } from "../screens/servers";
-import { trash } from "../screens/trash";
 import { users } from "../screens/users";
-import { vms } from "../screens/vms";
-import { shares, volumes } from "../screens/volumes";
 import type { Screen } from "../ui/kind";
 
 /** A line of the sidebar. Its screens are tabs of each other. */

@@ -5,7 +5,7 @@ import type { Api, Named } from "../api/types";
 import { t } from "../i18n";
 import { eventSentence, eventTone, isRoutine, namesIn } from "../i18n/events";
 import type { Tab } from "./kind";
-import { Loaded } from "./notices";
+import { Loaded, Sentence } from "./notices";
 import { Ago } from "./parts";
 
 /** With `highlights`, it shows at most that many, and no routine events. */
@@ -38,7 +38,7 @@ export function Events({
               .map((event) => (
                 <li key={event.sequence}>
                   <span class={`dot ${eventTone(event)}`} />
-                  <span>{eventSentence(event, names)}</span>
+                  <Sentence of={eventSentence(event, names)} />
                   <Ago time={event.time} />
                 </li>
               ))}

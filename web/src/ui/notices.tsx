@@ -5,7 +5,7 @@ import type { ApiError } from "../api/client";
 import type { Loading } from "../api/hooks";
 import type { Api } from "../api/types";
 import { isEnglish, t } from "../i18n";
-import { isTranslated, partsOf } from "../i18n/said";
+import { isTranslated, type Part, partsOf } from "../i18n/said";
 import { store, useStore } from "../store";
 
 const TOAST_MS = 5000;
@@ -28,11 +28,12 @@ export function Toast() {
 }
 
 /** A sentence of the API in the user's language, with its commands set as code. */
-export function Said({ text }: { text: string | null | undefined }) {
-  if (!text) return null;
+export const Said = ({ text }: { text: string | null | undefined }) => (text ? <Sentence of={partsOf(text)} /> : null);
+
+export function Sentence({ of }: { of: Part[] }) {
   return (
     <span>
-      {partsOf(text).map((it, at) =>
+      {of.map((it, at) =>
         it.kind === "code" ? (
           <code key={at}>{it.text}</code>
         ) : it.kind ? (

@@ -183,12 +183,20 @@ export function Meter({ label, used, total, format = number }: MeterProps) {
   );
 }
 
+/** On a phone the tabs scroll. */
+const reveal = (tab: HTMLElement | null) => tab?.parentElement?.scrollTo(tab.offsetLeft - innerWidth / 3, 0);
+
 export function Tabs({ label, tabs }: { label: string; tabs: { title: string; href: string; isCurrent: boolean }[] }) {
   if (tabs.length < 2) return null;
   return (
     <nav class="tabs" aria-label={label}>
       {tabs.map((tab) => (
-        <a key={tab.href} href={tab.href} aria-current={tab.isCurrent ? "page" : undefined}>
+        <a
+          key={tab.href}
+          href={tab.href}
+          ref={tab.isCurrent ? reveal : undefined}
+          aria-current={tab.isCurrent ? "page" : undefined}
+        >
           {tab.title}
         </a>
       ))}

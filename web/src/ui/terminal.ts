@@ -1,6 +1,7 @@
 // xterm.js on a WebSocket. It is a chunk of its own, loaded when a console is opened.
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
+import { socketUrl } from "../api/client";
 
 export interface Options {
   /** Or a function that opens the connection for a terminal of this size. */
@@ -45,9 +46,7 @@ function connect(terminal: Terminal, { path, onState }: Options): () => void {
     return socket;
   };
   const opening =
-    typeof path === "string"
-      ? Promise.resolve(new WebSocket(`${location.origin.replace(/^http/, "ws")}${path}`))
-      : path(terminal.rows, terminal.cols);
+    typeof path === "string" ? Promise.resolve(new WebSocket(socketUrl(path))) : path(terminal.rows, terminal.cols);
   const relayed = opening.then(relay, () => void onState("closed"));
   return () => {
     isDetached = true;

@@ -1,5 +1,6 @@
 // noVNC on a WebSocket. It is a chunk of its own, loaded when a screen is opened.
 import RFB from "@novnc/novnc";
+import { socketUrl } from "../api/client";
 
 export interface Options {
   path: string;
@@ -31,7 +32,7 @@ function onLeavingKeys(element: HTMLElement, leave: () => void, signal: AbortSig
 }
 
 export function attach(element: HTMLElement, options: Options): Viewer {
-  const rfb = new RFB(element, `${location.origin.replace(/^http/, "ws")}${options.path}`);
+  const rfb = new RFB(element, socketUrl(options.path));
   rfb.background = "transparent";
   const canvas = element.querySelector("canvas");
   canvas?.setAttribute("role", "application");

@@ -116,7 +116,10 @@ async function mountShare(admin) {
   await admin.go("#/shares");
   await admin.submit("Create a share", { Name: "leaflets", "Size (GiB)": "0.125" });
   await openTab(admin, "apps", "shop", "Data");
-  await admin.submit("Mount a share", { Share: "leaflets", "Path in the application": "public-leaflets" });
+  const mount = (path) => admin.submit("Mount a share", { Share: "leaflets", "Path in the application": path });
+  await assert.rejects(mount("/app/uploads/"), /would hide files .*: uploads/);
+  await admin.page.keyboard.press("Escape");
+  await mount("public-leaflets");
   await settled("shop");
   await shell("scpctl app run shop -- grep public-leaflets /proc/mounts");
   await admin.submit("Unmount");
@@ -137,7 +140,7 @@ async function rollBackWithData(admin) {
   await settled("shop");
   await serves("shop", "", "Version 1");
   assert.equal((await fetchPage("shop", "?orders")).trim(), "1001");
-  await shell(`scpctl db delete ${former} --yes`);
+  await shell(`scpctl db delete ${former} --yes --purge`);
 }
 
 async function deployImage(admin) {
@@ -192,7 +195,7 @@ export const tasks = [
   { name: "open-shell", needs, run: openShell },
   { name: "restrict-to-staff", needs, run: restrictToStaff },
   { name: "connect-database", needs: [...needs, "create-database"], run: connectDatabase },
-  { name: "mount-share", needs, run: mountShare },
+  { name: "mount-share", needs: ["transfer-files"], run: mountShare },
   { name: "roll-back-with-data", needs, run: rollBackWithData },
   { name: "deploy-image", run: deployImage },
   { name: "deploy-compose", run: deployCompose },

@@ -18,19 +18,16 @@ async function measureLongList(admin) {
   Object.assign(findings.figures, { console_list_10000_ms: times[2], console_list_10000_slowest_ms: times[4] });
 }
 
-const sweeps = Object.keys(sweep.VARIANTS).map((variant) => ({
-  name: `sweep-${variant}`,
-  stage: "sweep",
-  async run(admin, browser) {
-    // The overview keeps reloading its data, and would slow the sweep down.
-    await admin.go("#/account");
-    await sweep.sweep(browser, variant);
-  },
-}));
+/** Concurrently: the sweeps change nothing, and each can use only one core. */
+const sweepAll = (_, browser) => Promise.all(Object.keys(sweep.VARIANTS).map((name) => sweep.sweep(browser, name)));
 
 export const tasks = [
   { name: "wrong-password", stage: "empty", run: as("administrator", logIn) },
-  { name: "empty-overview", stage: "empty", run: (admin) => admin.inspect("overview-empty") },
+  {
+    name: "empty-overview",
+    stage: "empty",
+    run: (admin) => admin.go("#/").then(() => admin.inspect("overview-empty")),
+  },
   { name: "import-ova", run: importVm },
   { name: "furnish", needs: ["create-vm"], run: sweep.furnish },
   { name: "other-forms", needs: [...OBJECTS, "furnish"], run: everyday },
@@ -38,10 +35,10 @@ export const tasks = [
   { name: "longer-plots", run: longerPlots },
   { name: "lost-answer", run: repeatAfterLostAnswer },
   { name: "treaty", run: sweep.signTreaty },
-  ...sweeps,
+  { name: "sweep", stage: "sweep", run: sweepAll },
   { name: "as-reader", stage: "sweep", needs: OBJECTS, run: as("reader", asReader) },
   { name: "as-neighbour", stage: "sweep", needs: OBJECTS, run: as("neighbour", asNeighbour) },
   { name: "login-with-code", stage: "sweep", needs: [...OBJECTS, "treaty"], run: as("reader", secondFactor) },
   { name: "first-load", stage: "sweep", run: measureFirstLoad },
-  { name: "long-list", stage: "sweep", needs: ["add-people"], run: measureLongList },
+  { name: "long-list", stage: "last", needs: ["add-people"], run: measureLongList },
 ].map((task) => ({ stage: "basics", isCheck: true, ...task }));

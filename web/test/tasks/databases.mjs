@@ -1,6 +1,9 @@
 // Dumps, settings and a major upgrade.
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
+import { execFile } from "node:child_process";
+import { existsSync, renameSync, writeFileSync } from "node:fs";
+import { resolve } from "node:path";
+import { promisify } from "node:util";
 import { memory, scpctl, settings, shell, until } from "../city.mjs";
 import { closeResult, downloaded, file, openTab, patiently } from "../workloads.mjs";
 
@@ -32,17 +35,30 @@ async function changeSetting(admin) {
   await until("the engine has the setting", async () => (await sql("show timezone")) === "Europe/Lisbon");
 }
 
-/** The city builds one of the two versions first. */
+/** The servers have one of the two versions, and reach no mirror. The other is built once, into the target directory. */
+async function addOtherVersion() {
+  const name = (await shell("mariadb --version")).includes("11.8.") ? "mariadb10.11" : "mariadb11.8";
+  const root = resolve(settings.screenshots, `../${name}.tar.zst`);
+  if (!existsSync(root)) {
+    const program = (await shell("command -v scpctl")).trim();
+    await promisify(execFile)(program, ["app", "runtime", "build", name, `${root}.part`]);
+    renameSync(`${root}.part`, root);
+  }
+  await shell(`scpctl app runtime add ${name} --file '${root}'`);
+}
+
 async function upgrade(admin) {
+  await addOtherVersion();
   await shell(
-    "scpctl db create permits --engine postgres --engine-version 15 --members 1 --memory 256MiB --storage 1GiB",
+    "scpctl db create permits --engine mysql --engine-version 10.11 --members 1 --memory 256MiB --storage 1GiB",
   );
   await patiently("db show permits", (it) => (it.ready && it.backup) || it.build_failure);
   await openTab(admin, "databases", "permits", "Settings");
   await admin.submit("Upgrade the engine");
   const after = await patiently("db show permits", (it) => ["done", "failed"].includes(it.upgrade?.phase));
-  assert.equal(after.version, "17", after.upgrade.message);
+  assert.equal(after.version, "11.8", after.upgrade.message);
   await admin.main.getByRole("button", { name: "Revert the upgrade" }).waitFor();
+  await admin.submit("Delete");
 }
 
 export const tasks = [

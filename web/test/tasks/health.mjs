@@ -4,7 +4,7 @@ import { PASSWORD, power, scpctl, shell, until } from "../city.mjs";
 import { enrol } from "../everyday.mjs";
 import { untranslated } from "../untranslated.mjs";
 import { findings, PHONE, Visitor, visit } from "../visitor.mjs";
-import { awaitRun, openTab } from "../workloads.mjs";
+import { awaitRun, openTab, replicated } from "../workloads.mjs";
 
 const OTHER_CODE = "AAAQE-AYEAU-DAOCA-JBIFQ-YDIOB-4IBCE-QT6XQ-SRAFM";
 const FIELD = "The city's recovery code";
@@ -13,6 +13,7 @@ const step = (admin, title, name) =>
 
 async function confirmRecoveryCode(admin) {
   const { recovery_code } = await scpctl("encryption replace-code --yes");
+  await admin.go("#/");
   await step(admin, "Three servers", "Done");
   await step(admin, "Recovery code", "To do");
   await admin.illustrate("checklist");
@@ -26,7 +27,7 @@ async function confirmRecoveryCode(admin) {
 
 async function replaceRecoveryCode(admin) {
   await scpctl("encryption replace-code --yes");
-  await admin.page.reload();
+  await admin.go("#/");
   await admin.press("Create a new code");
   const code = await admin.dialog.locator(".intro code").textContent();
   await admin.dialog.getByLabel(FIELD).fill(code);
@@ -88,10 +89,7 @@ async function followFailure(_, browser) {
   const visitor = await Visitor.open(browser, "portuguese", { locale: "pt-PT" });
   const names = namesSeenBy(visitor.page);
   await visitor.logIn();
-  await until(
-    "all data has its replicas",
-    async () => !/_under_replicated/.test(await shell("scpctl --output json status || true")),
-  );
+  await replicated();
   const found = new Set();
   const sample = async (screen) => {
     if (screen) await visitor.inspect(screen);

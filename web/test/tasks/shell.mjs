@@ -2,12 +2,13 @@
 import assert from "node:assert/strict";
 import { scpctl, settings, shell, until } from "../city.mjs";
 import { inFirefox } from "../firefox.mjs";
+import { file, openTab } from "../workloads.mjs";
 
 async function search(admin) {
   const { id } = await scpctl("vm show counter");
   await admin.page.keyboard.press("Control+k");
   await admin.page.keyboard.type("counter");
-  await admin.inspect("search");
+  await admin.inspect("search-results");
   await admin.page.keyboard.press("Enter");
   await admin.page.waitForURL(`**/vms/${id}`);
 }
@@ -48,12 +49,16 @@ async function actOnRows(admin) {
   assert.deepEqual((await shell("scpctl volume list")).match(/box-\d+/g), ["box-10"]);
 }
 
-/** Another client starts a push whose dump takes minutes. */
+/** The import takes minutes, and outlives the page that has started it. */
 async function cancelOperation(admin) {
-  await shell(`mkdir -p endless; echo '<?php' >endless/index.php; echo 'CREATE TABLE slow AS SELECT 1 AS one FROM pg_sleep(300);' >slow.sql
-    scpctl app push endless --name endless --db records --import slow.sql </dev/null >endless.log 2>&1 &`);
+  await openTab(admin, "databases", "records", "Import and export");
+  await admin.press("Import a dump");
+  await admin.fill({ "Database dump": file("slow.sql", "CREATE TABLE slow AS SELECT 1 AS one FROM pg_sleep(300);\n") });
+  const started = admin.page.waitForResponse((it) => it.url().endsWith("/v1/operations") && it.status() === 202);
+  await Promise.all([started, admin.dialog.locator("[type=submit]").click()]);
+  await admin.page.reload();
   await admin.page.locator(".operations > summary .badge").click();
-  const row = admin.page.locator(".operations li", { hasText: "endless" }).first();
+  const row = admin.page.locator(".operations li", { hasText: "Import of data: records" }).first();
   await row.getByRole("progressbar").waitFor();
   await admin.inspect("operations");
   const command = await admin.submit("Cancel the operation", {}, row);

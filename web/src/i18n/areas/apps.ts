@@ -523,4 +523,9 @@ export const texts = {
     "Un fichero elegido aquí se usa en lugar del volcado incluido en el archivo.",
     "Ένα αρχείο που επιλέγετε εδώ χρησιμοποιείται αντί για το dump του πακέτου.",
   ],
+  "The share would hide files that the application has written: {path}. Choose another path.": [
+    "A partilha ocultaria ficheiros que a aplicação escreveu: {path}. Escolha outro caminho.",
+    "El recurso compartido ocultaría archivos que la aplicación ha escrito: {path}. Elija otra ruta.",
+    "Ο κοινόχρηστος χώρος θα έκρυβε αρχεία που έχει γράψει η εφαρμογή: {path}. Επιλέξτε άλλη διαδρομή.",
+  ],
 } satisfies Texts;

@@ -104,4 +104,9 @@ export const texts = {
     "Το αίτημά σας έγινε δεκτό.",
   ],
   "Test restore": ["Restauro de teste", "Restauración de prueba", "Δοκιμαστική επαναφορά"],
+  "Downloads, and other copies whose country was not stated": [
+    "Transferências e outras cópias sem país indicado",
+    "Descargas y otras copias sin país indicado",
+    "Λήψεις και άλλα αντίγραφα χωρίς δηλωμένη χώρα",
+  ],
 } satisfies Texts;

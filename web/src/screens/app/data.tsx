@@ -1,5 +1,6 @@
 // The databases and shares of an application.
 import { may } from "../../api/access";
+import { writtenAt } from "../../api/app-files";
 import { get, url } from "../../api/client";
 import type { Api, App, Database, Volume } from "../../api/types";
 import { fileArgument, on, option } from "../../forms/command";
@@ -79,8 +80,15 @@ const mount = (app: App) =>
     },
     command: (it) =>
       on("app mount", app, fileArgument(it.path), "--share", it.share, option("--directory", it.directory)),
-    run({ share, ...it }) {
+    async run({ share, ...it }) {
       const path = it.path.replace(/^(\/app|\.)\/|\/+$/g, "");
+      const hidden = await writtenAt(app, path);
+      if (hidden)
+        throw new Error(
+          t("The share would hide files that the application has written: {path}. Choose another path.", {
+            path: hidden,
+          }),
+        );
       return changeMount(app, path, { path, share, directory: it.directory.replace(/^\/+|\/+$/g, "") });
     },
   }));

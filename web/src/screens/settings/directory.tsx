@@ -130,7 +130,7 @@ const rowActions = (it: Directory) => [
       });
       return thenShow(
         <>
-          <ol>
+          <ol class="passed-steps">
             {steps.map((step) => (
               <li key={step}>
                 <Said text={step} />

@@ -68,7 +68,7 @@ const test = () =>
       return thenShow(
         <Table
           label={t("Test the connection")}
-          rows={checks}
+          rows={checks.sort((a, b) => a.node.localeCompare(b.node, "en", { numeric: true }))}
           empty={t("The settings name no destination. Enter a URL.")}
           columns={[
             [t("Server"), (row) => row.node],

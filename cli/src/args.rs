@@ -77,6 +77,7 @@ Set up a server (as root, on that server):
 
 Maintain the city:
   node              Servers: list, drain, restart, remove
+  upgrade           Install Debian's updates and new platform packages on all servers
   storage           Disks of servers that hold volumes
   maintenance       Suspend VM failover and rebuilds during planned work
   shutdown          Shut the whole city down, for example when a UPS runs low
@@ -195,6 +196,7 @@ pub enum Command {
     Restore(crate::commands::restore::Command),
     Status(status::Args),
     SupportBundle(crate::commands::support_bundle::Args),
+    Upgrade(crate::commands::upgrade::Args),
     Shutdown(crate::commands::shutdown::Args),
     #[command(subcommand, visible_alias = "nodes", alias = "host")]
     Node(node::Command),

@@ -106,6 +106,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Restore(command) => commands::restore::run(&command, app).await,
         Command::Status(args) => status::run(&args, app).await,
         Command::SupportBundle(args) => commands::support_bundle::run(&args, app).await,
+        Command::Upgrade(args) => commands::upgrade::run(&args, app).await,
         Command::Shutdown(args) => commands::shutdown::run(&args, app).await,
         Command::Node(command) => node::run(&command, app).await,
         Command::Token(command) => token::run(&command, app).await,

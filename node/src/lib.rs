@@ -52,4 +52,4 @@ pub use workloads::{
 
 use identity::{erase, succession};
 use listeners::cluster_errors;
-use workloads::{database_certificates, disks, firmware, jobs, leftovers, snapshots, volumes};
+use workloads::{database_certificates, disks, firmware, jobs, leftovers, snapshots, upgrade, volumes};

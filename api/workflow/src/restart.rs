@@ -42,11 +42,11 @@ pub enum Reboot {
 
 /// The state that the first attempt found, before it changed anything.
 #[derive(Serialize, Deserialize)]
-struct Before {
-    was_cordoned: bool,
-    has_others: bool,
+pub struct Before {
+    pub was_cordoned: bool,
+    pub has_others: bool,
     /// The volumes and databases whose replica on the node was not in sync.
-    stale: Vec<String>,
+    pub stale: Vec<String>,
 }
 
 pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
@@ -86,7 +86,8 @@ pub fn ordered_note(name: &str) -> String {
     format!("{name} restarts.")
 }
 
-async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Result<Before> {
+/// Checks that the server may restart, and saves its state as a checkpoint.
+pub async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Result<Before> {
     if let Some(saved) = host.checkpoint("before").and_then(|it| serde_json::from_str::<Before>(&it).ok()) {
         return Ok(saved);
     }
@@ -99,7 +100,12 @@ async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Result<B
 }
 
 /// Returns when the other nodes can do without the server.
-async fn vacate(restart: &NodeRestart, host: &dyn Host, client: &Client, server: &v1::Node) -> Result<()> {
+pub async fn vacate(
+    restart: &NodeRestart,
+    host: &dyn Host,
+    client: &Client,
+    server: &v1::Node,
+) -> Result<()> {
     if !restart.leave_vms {
         let preview = client.preview_drain(&server.id).await?;
         client.drain_node_for_restart(&server.id).await?;
@@ -118,7 +124,7 @@ async fn vacate(restart: &NodeRestart, host: &dyn Host, client: &Client, server:
 
 /// Waits until the server's replicas, which it keeps during a restart, have resynced. Only then may the next
 /// server restart.
-async fn wait_for_resync(
+pub async fn wait_for_resync(
     host: &dyn Host,
     client: &Client,
     server: &v1::Node,

@@ -55,6 +55,7 @@ pub mod token;
 pub mod totp;
 pub mod trash;
 pub mod tunnel;
+pub mod upgrade;
 pub mod user;
 pub mod vm;
 pub mod vm_change;

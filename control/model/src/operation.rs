@@ -29,6 +29,12 @@ pub const RESTORE_KIND: &str = "backup_restore";
 pub const IMPORT_KIND: &str = "project_import";
 /// The kind of a test restore. It is undone even if it succeeds.
 pub const PROOF_KIND: &str = "backup_proof";
+/// The kind of an upgrade of all servers' packages. Each server is a [stage](OperationUpdate::StartStage).
+pub const UPGRADE_KIND: &str = "city_upgrade";
+/// The checkpoint that describes the current stage.
+pub const STAGE: &str = "stage";
+/// The checkpoint that cancels an operation before its next stage.
+pub const CANCEL_REQUESTED: &str = "cancel";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -183,6 +189,10 @@ impl Work {
         matches!(self, Self::Workflow(it) if it.kind == IMPORT_KIND)
     }
 
+    pub fn is_city_upgrade(&self) -> bool {
+        matches!(self, Self::Workflow(it) if it.kind == UPGRADE_KIND)
+    }
+
     pub fn is_proof(&self) -> bool {
         matches!(self, Self::Workflow(it) if it.kind == PROOF_KIND)
     }
@@ -296,7 +306,7 @@ pub enum OperationChange {
         runner: NodeId,
         error: OperationError,
     },
-    /// Cancels the operation, unless it is already published.
+    /// Cancels the operation, unless it is already published. A published stage is finished first.
     Cancel,
 }
 
@@ -325,9 +335,16 @@ pub enum OperationUpdate {
     RestartEmpty(ResourceKey),
     /// This application's files are those of its next release, so the live release must not start on them.
     FilesReverted(ResourceId),
+    /// The work so far is complete. The operation is no longer published, and this value of [`STAGE`] replaces all checkpoints.
+    StartStage(String),
 }
 
 impl Operation {
+    /// Whether a cancellation takes effect, now or at the end of the current stage.
+    pub fn may_cancel(&self) -> bool {
+        self.phase == OperationPhase::Running && (!self.is_published || self.checkpoints.contains_key(STAGE))
+    }
+
     /// An id for one of the operation's images. It shares its first 96 bits with the operation's id.
     pub fn image_id(&self, random: u32) -> ImageId {
         ImageId::from_u128(self.id.0.as_u128() ^ u128::from(random))

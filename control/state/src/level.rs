@@ -15,11 +15,13 @@
 //! # Guarantees
 //! - No node that is up is below the level: an outdated node is neither admitted nor declared up.
 //! - A node that is down does not hold the level back for longer than [`ABSENCE_MS_MIN`].
+//! - The level does not rise while `scpctl upgrade` may still put a server's previous packages back.
 
 use scp_model::{
     Actor, Command, Level, NodeId, PROTOCOL_DISTANCE_MAX, Timestamp,
     command::UpdateNode,
     node::{Liveness, Node},
+    operation::OperationPhase,
 };
 
 use crate::State;
@@ -27,6 +29,9 @@ use crate::State;
 /// How long a node must be down, in milliseconds, before the format level may rise without it. Until then it
 /// may just be restarting with its old release: a large server tests its memory for minutes.
 pub const ABSENCE_MS_MIN: u64 = 10 * 60 * 1000;
+
+/// How long a server can take to finish an installation and roll it back, after its operation has failed.
+pub const ROLLBACK_MS_MAX: u64 = 90 * 60 * 1000;
 
 /// Whether a node can read what is written at a level. All nodes can read the first level.
 pub fn knows(node: &Node, level: Level) -> bool {
@@ -48,7 +53,22 @@ impl State {
     pub fn level_within_reach(&self, now: Timestamp) -> Option<Level> {
         let present = self.nodes.values().filter(|node| is_present(node, now));
         let lowest = present.map(|node| Level(node.profile.protocol)).min()?;
-        (lowest > self.level).then_some(lowest)
+        (lowest > self.level && !self.may_roll_back(now)).then_some(lowest)
+    }
+
+    /// Whether the latest upgrade operation may still return a server to its previous release.
+    fn may_roll_back(&self, now: Timestamp) -> bool {
+        let upgrades = self.operations.all().filter(|it| it.work.is_city_upgrade());
+        // An upgrade that ended before an installation says nothing about an earlier one.
+        let relevant = upgrades.filter(|it| {
+            it.is_published || matches!(it.phase, OperationPhase::Running | OperationPhase::Succeeded)
+        });
+        relevant.max_by_key(|it| it.epoch).is_some_and(|it| {
+            // A server that was down at the failure stays drained, and rolls back when it returns.
+            let absent = it.drained.as_ref().and_then(|it| self.nodes.get(&it.node));
+            let is_recent = it.ended_at.is_none_or(|at| now.since_ms(at) < ROLLBACK_MS_MAX);
+            it.phase != OperationPhase::Succeeded && (is_recent || absent.is_some_and(|it| it.draining))
+        })
     }
 
     /// The highest protocol that a member can announce now. Servers that skipped a release announce one protocol after the

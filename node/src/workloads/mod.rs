@@ -16,6 +16,7 @@ pub mod reboot;
 pub mod scrub;
 pub mod shutdown;
 pub(crate) mod snapshots;
+pub(crate) mod upgrade;
 pub mod vm_capture;
 pub mod volume_backups;
 pub mod volume_capture;

@@ -76,6 +76,8 @@ pub enum Part {
     Theft,
     /// Servers move from Debian 12 to 13 under load, and then PostgreSQL and MariaDB get a major upgrade
     Debian13,
+    /// scpctl upgrade with apt and dpkg under load: reboots, a scpd that does not start, and a power cut
+    Upgrade,
     /// WordPress, PostgreSQL and a VM with slow disks, busy processors, a switch that restarts, full disks and a power cut
     Hardship,
     /// WordPress with its web installer, SQLite and an image that starts as root: a push, a rollback, a drain and power cuts

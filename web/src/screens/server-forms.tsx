@@ -7,6 +7,7 @@ import { city } from "../api/live";
 import type { Api } from "../api/types";
 import { commandLine, gibToMib, on, option, size } from "../forms/command";
 import { action, advanced, checkboxField, destructive, sizeField, thenOpen, thenShow } from "../forms/model";
+import { operate, report } from "../forms/operation";
 import { t } from "../i18n";
 import { dateTime } from "../i18n/format";
 import { say } from "../i18n/said";
@@ -36,6 +37,25 @@ export const addServer = () =>
           {made.needs_approval && <p>{t("An administrator then has to approve the server.")}</p>}
         </>,
       );
+    },
+  }));
+
+export const upgradeServers = () =>
+  may.operate() &&
+  action(t("Update all servers"), () => ({
+    title: t("Update all servers"),
+    manual: "operating/upgrade",
+    intro: t(
+      "Each server in turn hands over its services, installs updates, and restarts if needed. Services that cannot move are interrupted.",
+    ),
+    fields: {
+      check: checkboxField(t("Only check for updates")),
+      offline: advanced(checkboxField(t("Use only the package files on the servers"))),
+    },
+    command: (it) => ["upgrade", !!it.check && "--check", !!it.offline && "--offline"],
+    async run(it, context) {
+      const { notes } = await operate("/v1/upgrade", { check: !!it.check, offline: !!it.offline }, context);
+      return thenShow(report(t("Finished"), notes));
     },
   }));
 

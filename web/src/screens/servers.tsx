@@ -24,6 +24,7 @@ import {
   removeDisk,
   revokeJoinToken,
   serverActions,
+  upgradeServers,
 } from "./server-forms";
 import { NetworkDriver, TunnelEncryption } from "./tunnels";
 import { nodePhase, useWorkloads, WorkloadList } from "./workloads";
@@ -161,7 +162,7 @@ const Pages = screenOf<Node>({
   about: "The machines of the city. Each one runs workloads and answers any request.",
   owner: "city",
   phase: phaseOf,
-  create: addServer,
+  create: () => [addServer(), upgradeServers()],
   actions: serverActions,
   columns: () => [
     [t("Role"), (it) => word(it.role)],

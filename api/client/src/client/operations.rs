@@ -46,6 +46,11 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", "operations"]).query(&query).body(request)).await
     }
 
+    /// Starts the upgrade of all servers.
+    pub async fn upgrade_city(&self, request: &v1::CityUpgrade) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "upgrade"]).body(request)).await
+    }
+
     /// Stores the input of a workflow, such as a dump, and returns its id.
     pub async fn upload_file(
         &self,

@@ -99,3 +99,15 @@ pub struct FileQuery {
     /// Continues an interrupted download at this byte.
     pub offset: Option<u64>,
 }
+
+/// An upgrade of all servers. Only root on a server chooses where packages come from.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CityUpgrade {
+    /// Download the updates and report them, but install nothing.
+    pub check: bool,
+    /// Use only the files in each server's `/var/lib/scp-upgrade/packages`, and no mirror.
+    pub offline: bool,
+    /// Let each step wait at least this many seconds. By default the services get 300 to work again.
+    pub wait_s: u32,
+}

@@ -15,6 +15,7 @@
 //! # Caveats
 //! A city below level 4 cannot store the record. There the same steps run inside the request, and end with it.
 
+pub(crate) mod city_upgrade;
 mod copy_image;
 pub(crate) mod files;
 mod host;

@@ -29,14 +29,14 @@ use crate::{
 
 /// Maximum age of a node's last gossip message. A node that has rejoined gossips every two seconds.
 const HEARD_WITHIN_MS: u64 = 5000;
+/// One lock for all servers, because two concurrent restarts could take down the quorum, or both replicas of a volume.
+pub(super) const LOCK: &str = "node restart";
 
 pub(super) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, Problem> {
     let node = find(call, &restart.node)?;
     restart.node = node.id.to_string();
     let work = workflow::new(call, "node_restart", Subject::Node(node.id), node.profile.name.clone());
-    // Use one lock for all servers, because two concurrent restarts could take down the quorum, or both
-    // replicas of a volume.
-    Ok(Workflow { lock: Some("node restart".into()), ..work })
+    Ok(Workflow { lock: Some(LOCK.into()), ..work })
 }
 
 fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Node, Problem> {

@@ -217,6 +217,7 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(file::upload_file, file::download_file, file::delete_file))
         .routes(routes!(operation::show_operation))
         .routes(routes!(operation::cancel_operation))
+        .routes(routes!(operation::upgrade_city))
         .routes(routes!(image::show, image::upload, image::delete, label::image))
         .routes(routes!(vm::list, vm::create))
         .routes(routes!(vm::show, vm::change, vm::delete))

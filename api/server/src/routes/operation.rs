@@ -95,6 +95,23 @@ pub(crate) async fn start_operation(
     call.answer(StatusCode::ACCEPTED, &view::operation(&call, find(&call, &id.to_string())?))
 }
 
+/// Install Debian's updates and new platform packages on all servers in turn. The response does not wait for that.
+#[utoipa::path(post, path = "/v1/upgrade", tag = "city", request_body = v1::CityUpgrade,
+    responses(
+        (status = 202, body = v1::Operation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn upgrade_city(mut call: Call, Body(request): Body<v1::CityUpgrade>) -> Answer {
+    call.may(Action::NodeManage, Scope::City)?;
+    let id = workflow::id(&call);
+    if call.state.operations.get(id).is_none() {
+        call.needs_level(Level::FOURTH)?;
+        let mut work = operations::city_upgrade::admit(&call)?;
+        work.wait_s = request.wait_s;
+        workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await?;
+    }
+    call.answer(StatusCode::ACCEPTED, &view::operation(&call, call.made(call.state.operations.get(id))?))
+}
+
 /// One operation, with its progress or its error.
 #[utoipa::path(get, path = "/v1/operations/{id}", tag = "resources", params(("id", description = "id")),
     responses(
@@ -104,7 +121,7 @@ pub(crate) async fn show_operation(call: Call, Path(id): Path<String>) -> Answer
     call.ok(&view::operation(&call, find(&call, &id)?))
 }
 
-/// Stop an operation, and delete what it has created. Refused once its result may be in use.
+/// Stop an operation, and delete what it has created. Refused once its result may be in use. An upgrade finishes its server first.
 #[utoipa::path(post, path = "/v1/operations/{id}/cancel", tag = "resources", params(("id", description = "id")),
     responses(
         (status = 200, body = v1::Operation),
@@ -125,7 +142,7 @@ pub(crate) async fn cancel_operation(mut call: Call, Path(id): Path<String>) -> 
             Err(Problem::new(Code::WrongState, "the operation has already succeeded")
                 .remedy(format!("See what it has created: scpctl operation show {id}")))
         }
-        Operation { id, phase: OperationPhase::Running, .. } => {
+        it @ Operation { id, phase: OperationPhase::Running, .. } if !it.may_cancel() => {
             Err(Problem::new(Code::WrongState, "the operation can no longer be undone")
                 .remedy(format!("Wait for its end: scpctl operation wait {id}")))
         }

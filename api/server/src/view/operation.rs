@@ -138,6 +138,10 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let progress = Some(live.as_ref().map_or(operation.progress, |it| it.progress));
     let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
     let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |it| it.report.clone());
+    if operation.checkpoints.contains_key(scp_model::operation::CANCEL_REQUESTED) {
+        let what = report.waiting_for.take().unwrap_or_default();
+        report.waiting_for = Some(format!("cancelled, and ends after this server. {what}"));
+    }
     report.waiting_for.take_if(|_| !is_running);
     if !sees_data(call, operation) {
         report = v1::OperationReport { waiting_for: report.waiting_for, ..Default::default() };
@@ -162,7 +166,7 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         phase: phase(operation),
         runner: node_reference(state, operation.runner),
         attempts: operation.attempts,
-        may_cancel: is_running && !operation.is_published,
+        may_cancel: operation.may_cancel(),
         report,
         progress: progress.filter(|it| is_running && *it != Default::default()).map(|it| {
             v1::OperationProgress {

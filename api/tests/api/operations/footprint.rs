@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, iter::repeat_n, sync::atomic::Ordering};
 
+use scp_api::cluster::upgrade::Phase;
 use scp_model::{
     Subject,
     image::{Image, Pending},
@@ -20,7 +21,7 @@ pub type Changes = BTreeMap<String, i32>;
 
 pub fn footprint(cluster: &TestCluster, jobs: &FakeJobs) -> Vec<String> {
     let state = cluster.snapshot();
-    let mut lines: Vec<String> = state.compute.images.values().map(image).collect();
+    let mut lines: Vec<String> = state.compute.images.values().map(|it| image(&state, it)).collect();
     lines.extend(state.resources.values().flat_map(|it| resource(&state, it, jobs)));
     lines.extend(state.compute.vms.values().map(|it| format!("VM {}", it.spec.name)));
     let cordoned = state.nodes.values().filter(|it| it.draining || !it.schedulable);
@@ -30,11 +31,14 @@ pub fn footprint(cluster: &TestCluster, jobs: &FakeJobs) -> Vec<String> {
     let releases = state.apps.statuses.values().flat_map(|it| it.releases.keys());
     lines.extend(releases.map(|number| format!("release {number}")));
     lines.extend((0..cluster.reboots.load(Ordering::Relaxed)).map(|_| "reboot".to_owned()));
+    let upgraded =
+        cluster.packages().values().filter(|it| matches!(it.phase, Phase::Installed | Phase::Kept)).count();
+    lines.extend(repeat_n("new packages".to_owned(), upgraded));
     lines.extend(state.operations.running.keys().map(|_| "running operation".to_owned()));
     lines
 }
 
-fn image(image: &Image) -> String {
+fn image(state: &State, image: &Image) -> String {
     let kind = match (&image.pending, &image.snapshot, &image.source) {
         (Some(Pending::Failed { .. }), ..) => return UNFINISHED.into(),
         (None, None, None) if image.is_archive => "archive",
@@ -43,7 +47,8 @@ fn image(image: &Image) -> String {
         (None | Some(Pending::InReplicas), None, Some(_)) => "volume snapshot",
         _ => "incomplete image",
     };
-    format!("{kind} {}", image.name)
+    let firmware = if state.compute.uefi_images.contains(&image.id) { " with UEFI" } else { "" };
+    format!("{kind} {}{firmware}", image.name)
 }
 
 fn resource(state: &State, resource: &Resource, jobs: &FakeJobs) -> Vec<String> {

@@ -43,17 +43,19 @@ pub const COPIES: [Kind; 5] = [
     ("vm_snapshot", "VM snapshot result", 2),
     ("vm_restore", "VM snapshot result", 2),
 ];
-pub const IN_REPLICAS: [Kind; 2] = [
+pub const IN_REPLICAS: [Kind; 3] = [
+    ("encrypted volume_restore", "volume snapshot result with UEFI", 1),
     ("instant volume_snapshot", "volume snapshot result", 1),
     ("instant vm_snapshot", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 15] = [
+pub const WORKFLOWS: [Kind; 16] = [
     ("push", "release", 1),
     ("app_rollback", "release 2", 1),
     ("dump_import", "data in ledger", 1),
     ("dump_export", "archive", 1),
     ("vm_import", "VM result", 1),
     ("node_restart", "reboot", 1),
+    ("city_upgrade", "new packages", 1),
     ("db_upgrade", "upgrade to 11.8", 1),
     ("project_import", "data in result", 2),
     ("project_export", "archive", 1),
@@ -222,7 +224,10 @@ impl Request {
         match kind {
             "volume_snapshot" => image("volume=data"),
             "endless" => image("volume=endless"),
-            "volume_restore" => image(&format!("backup={backup}")),
+            "volume_restore" => image(&format!("backup={backup}&standalone=true")),
+            "encrypted volume_restore" => {
+                Self { kind: "volume_restore", ..image(&format!("backup={backup}")) }
+            }
             "image_pull" => image("from=braga:atlas"),
             "vm_snapshot" => to("/v1/vms/web/snapshots", json!({ "name": "result" })),
             "vm_restore" => to("/v1/vms/web/snapshots", json!({ "name": "result", "backup": backup })),
@@ -237,6 +242,10 @@ impl Request {
                 to("/v1/vm-imports", json!({ "vm": vm, "disks": [{ "size_mib": 1 }, { "size_mib": 1 }] }))
             }
             "node_restart" => workflow(json!({ "node": city.add_node("second").to_string() })),
+            "city_upgrade" => {
+                city.add_node("second");
+                to("/v1/upgrade", json!({}))
+            }
             "db_upgrade" => to("/v1/databases/ledger/upgrade", json!({ "to": "11.8" })),
             "project_import" => workflow(project_import(city).await),
             "project_export" => workflow(json!({ "name": "ledger", "database": "ledger", "user": "export" })),
@@ -276,7 +285,11 @@ impl Request {
     }
 
     pub fn ask<'a>(&self, city: &'a City) -> Ask<'a> {
-        let user = if matches!(self.kind, "node_restart" | "city_recovery") { "admin" } else { "member" };
+        let user = if matches!(self.kind, "node_restart" | "city_upgrade" | "city_recovery") {
+            "admin"
+        } else {
+            "member"
+        };
         let ask = match &self.body {
             Value::Null => city.by(user, Method::PUT, &self.target),
             body => city.by(user, Method::POST, &self.target).json(body.clone()),

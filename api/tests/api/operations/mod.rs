@@ -7,6 +7,7 @@ mod footprint;
 mod jobs;
 mod kinds;
 mod restores;
+mod upgrades;
 
 use std::time::Duration;
 

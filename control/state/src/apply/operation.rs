@@ -16,8 +16,8 @@ use scp_model::{
     database::Database,
     message,
     operation::{
-        ATTEMPTS_MAX, ChangeOperation, Operation, OperationChange, OperationError, OperationFence,
-        OperationPhase, OperationProgress, OperationUpdate, Work,
+        ATTEMPTS_MAX, CANCEL_REQUESTED, ChangeOperation, Operation, OperationChange, OperationError,
+        OperationFence, OperationPhase, OperationProgress, OperationUpdate, STAGE, Work,
     },
     resource::Spec,
     secret::plain_len,
@@ -75,12 +75,17 @@ impl Effect for ChangeOperation {
                 Operation { phase: OperationPhase::Failed(error), ..state.operation_of(id, epoch, runner)? }
             }
             OperationChange::Cancel => {
-                let Some(operation) = state.operations.running.get(&id).filter(|it| !it.is_published) else {
+                let Some(operation) = state.operations.running.get(&id).filter(|it| it.may_cancel()) else {
                     return Ok(());
                 };
-                let operation = Operation::clone(operation);
-                change.cancel_upgrade_of(&operation)?;
-                Operation { phase: OperationPhase::Cancelled, ..operation }
+                let mut operation = Operation::clone(operation);
+                if operation.is_published {
+                    operation.checkpoints.insert(CANCEL_REQUESTED.into(), String::new());
+                } else {
+                    change.cancel_upgrade_of(&operation)?;
+                    operation.phase = OperationPhase::Cancelled;
+                }
+                operation
             }
         };
         change.store_operation(changed);
@@ -110,6 +115,13 @@ fn updated(
             if let Some(release) = status.and_then(|it| it.releases.get_mut(&it.next?)) {
                 release.is_staged = true;
             }
+        }
+        OperationUpdate::StartStage(stage) => {
+            if operation.checkpoints.contains_key(CANCEL_REQUESTED) {
+                operation.phase = OperationPhase::Cancelled;
+            }
+            operation.checkpoints = [(STAGE.into(), stage)].into();
+            (operation.is_published, operation.drained) = (false, None);
         }
         OperationUpdate::Publish => {
             change.release_held(&operation);

@@ -40,6 +40,7 @@ mod storage;
 mod theft;
 mod timeline;
 mod townhall;
+mod upgrade;
 mod volume;
 mod watch;
 
@@ -98,6 +99,7 @@ fn scenario(part: Part) -> Play {
         Part::Sovereignty => Play::Separate(sovereignty::play),
         Part::Theft => Play::Separate(theft::play),
         Part::Debian13 => Play::Separate(debian13::play),
+        Part::Upgrade => Play::Separate(upgrade::play),
         Part::Hardship => Play::Separate(hardship::play),
         Part::Operations => Play::Separate(operations::play),
         Part::Townhall => Play::Separate(townhall::play),

@@ -92,6 +92,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("disaster-s3", || demo::disaster::check("s3").map(|()| ONE_PASSED)),
     ("disaster-partner", || demo::disaster::check("partner").map(|()| ONE_PASSED)),
     ("townhall", || demo_part(Part::Townhall)),
+    ("package-upgrade", || demo_part(Part::Upgrade)),
     ("restart", || demo_part(Part::Restart)),
     ("shutdown", || demo_part(Part::Shutdown)),
 ];

@@ -2,6 +2,27 @@
 import type { Texts } from ".";
 
 export const texts = {
+  "Update all servers": [
+    "Atualizar todos os servidores",
+    "Actualizar todos los servidores",
+    "Ενημέρωση όλων των διακομιστών",
+  ],
+  "Each server in turn hands over its services, installs updates, and restarts if needed. Services that cannot move are interrupted.":
+    [
+      "Um de cada vez, os servidores transferem os seus serviços, instalam as atualizações e reiniciam se necessário. Os serviços que não podem ser movidos são interrompidos.",
+      "Uno tras otro, los servidores traspasan sus servicios, instalan las actualizaciones y se reinician si es necesario. Los servicios que no pueden moverse se interrumpen.",
+      "Κάθε διακομιστής με τη σειρά μεταφέρει τις υπηρεσίες του, εγκαθιστά τις ενημερώσεις και επανεκκινεί αν χρειάζεται. Οι υπηρεσίες που δεν μπορούν να μετακινηθούν διακόπτονται.",
+    ],
+  "Only check for updates": [
+    "Apenas procurar atualizações",
+    "Solo buscar actualizaciones",
+    "Μόνο έλεγχος για ενημερώσεις",
+  ],
+  "Use only the package files on the servers": [
+    "Usar apenas os ficheiros de pacotes nos servidores",
+    "Usar solo los archivos de paquetes de los servidores",
+    "Χρήση μόνο των αρχείων πακέτων στους διακομιστές",
+  ],
   "The screen cannot be opened now. The VM may still be working, so do not restart it. Check for failures, then reconnect.":
     [
       "Não é possível abrir o ecrã agora. A VM pode estar a funcionar, por isso não a reinicie. Verifique se há falhas e volte a ligar.",

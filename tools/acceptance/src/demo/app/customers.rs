@@ -7,7 +7,7 @@ use std::{
     process::Stdio,
     sync::{
         Mutex, MutexGuard,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -135,6 +135,7 @@ struct Shared {
     ledger: Mutex<Ledger>,
     next: AtomicU64,
     patience_s: AtomicU64,
+    limits_orders: AtomicBool,
 }
 
 impl Shared {
@@ -155,7 +156,8 @@ impl Shared {
 
     fn order(&self, number: u64) {
         let expects_outage = self.patience_s.load(Ordering::Relaxed) == PATIENCE_IN_OUTAGE_S;
-        if !expects_outage && self.ledger().orders.len() >= ORDERS_BEFORE_OUTAGE_MAX {
+        let is_limited = !expects_outage && self.limits_orders.load(Ordering::Relaxed);
+        if is_limited && self.ledger().orders.len() >= ORDERS_BEFORE_OUTAGE_MAX {
             let failure = self.browser.get("/").err();
             self.ledger().failures.extend(failure.map(|error| error.to_string()));
         } else if self.post(&["--data", &format!("product=1&number={number}")], &format!("ordered {number}"))
@@ -180,8 +182,13 @@ pub struct Customers(Loops<Shared>);
 
 impl Customers {
     pub fn start(browser: Browser) -> Self {
-        let shared =
-            Shared { browser, ledger: Mutex::default(), next: 1.into(), patience_s: PATIENCE_S.into() };
+        let shared = Shared {
+            browser,
+            ledger: Mutex::default(),
+            next: 1.into(),
+            patience_s: PATIENCE_S.into(),
+            limits_orders: true.into(),
+        };
         let next = |shared: &Shared| shared.next.fetch_add(1, Ordering::Relaxed);
         let uploading = Loops::new(shared).repeat(move |it| it.upload(next(it)));
         Self((0..ORDERING).fold(uploading, |all, _| all.repeat(move |it| it.order(next(it)))))
@@ -189,6 +196,10 @@ impl Customers {
 
     pub fn ledger(&self) -> Ledger {
         self.0.shared.ledger().clone()
+    }
+
+    pub fn keep_ordering(&self) {
+        self.0.shared.limits_orders.store(false, Ordering::Relaxed);
     }
 
     pub fn orders(&self) -> usize {

@@ -118,7 +118,7 @@ impl Shop {
         Self::open_with(city, timeline, &[])
     }
 
-    fn open_with(city: &City, timeline: &mut Timeline, flags: &[&str]) -> Result<Self> {
+    pub fn open_with(city: &City, timeline: &mut Timeline, flags: &[&str]) -> Result<Self> {
         create_public_network(city)?;
         pack(city, "shop", |page| page)?;
         pack(city, "shop-2", |page| page.replace("VERSION = 1", "VERSION = 2"))?;
@@ -139,6 +139,16 @@ impl Shop {
         Ok(Self { customers: Customers::start(browser.clone()), browser, orders_before: 0 })
     }
 
+    /// Lifts the limit on the number of orders, for a long scenario.
+    pub fn keep_ordering(&self) {
+        self.customers.keep_ordering();
+    }
+
+    /// The errors of the customers' requests so far.
+    pub fn failures(&self) -> Vec<String> {
+        self.customers.ledger().failures
+    }
+
     /// The router's node may apply a release a moment after the node that answered `scpctl`.
     fn shows(&self, version: u32) -> Result<()> {
         let (expected, begun) = (format!("Version {version},"), now());
@@ -155,7 +165,7 @@ impl Shop {
     /// A second release, a broken one, and a rollback, while customers go on.
     fn deploy(&self, city: &City, timeline: &mut Timeline) -> Result<()> {
         let deployed = self.push_releases(city, timeline);
-        let failures = self.customers.ledger().failures;
+        let failures = self.failures();
         timeline.measure("app_deploy_failed_requests", failures.len());
         let first = failures.first().map_or_else(String::new, |why| format!(", the first with: {why}"));
         timeline.reached(format!("{} requests failed during those deployments{first}", failures.len()));

@@ -1,0 +1,325 @@
+//! `scpctl upgrade`: installs new packages on one server after the other.
+//!
+//! ```text
+//! all servers download ─▶ a stage for each: drain ─▶ install ─▶ reboot? ─▶ services work, replicas in sync ─▶ keep ─▶ uncordon
+//!                                                       └──────────┴──────────────┴─▶ roll back ─▶ the operation fails
+//! ```
+//! A stage is a [restart](scp_workflow::restart) with an installation, which publishes the stage. The runner's own server comes
+//! last, so the previous release runs the operation for as long as possible.
+//!
+//! The server does the installation by itself (`debian/upgrade`), and rolls back if the runner's requests stop arriving. So the runner
+//! keeps polling until it has given its verdict.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use scp_client::client::{Client, ClientError};
+use scp_cluster::{
+    ClusterError, Consistency,
+    requests::{QUICK, SLOW, UpgradePackages},
+    upgrade::{Phase, Status, Step},
+};
+use scp_model::{
+    Name, NodeId, Subject,
+    operation::{OperationUpdate, STAGE, UPGRADE_KIND, Workflow},
+};
+use scp_workflow::{
+    Error, Exit, Host, Result,
+    restart::{self, NodeRestart},
+    wait::{SLOW_WORK_S, until},
+};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{POLL_INTERVAL, Run, Runner, workflow};
+use crate::{
+    call::Call,
+    v1::{self, CityUpgrade, Problem},
+};
+
+/// How long the services may take to work again after a drain or an installation, unless the user's timeout is longer.
+const SERVICES_WITHIN_S: u32 = 300;
+
+pub(crate) fn admit(call: &Call) -> Result<Workflow> {
+    all_are_up(call)?;
+    let name = Name::new("servers").expect("it is a valid name");
+    Ok(Workflow {
+        lock: Some(super::restart::LOCK.into()),
+        ..workflow::new(call, UPGRADE_KIND, Subject::City, name)
+    })
+}
+
+fn refused(what: String) -> Error {
+    Error::new(Exit::Refused, "wrong_state", what)
+}
+
+fn all_are_up(call: &Call) -> Result<()> {
+    let Some(down) = call.state.nodes.values().find(|it| !it.is_up()) else { return Ok(()) };
+    let name = &down.profile.name;
+    Err(refused(format!("{name} is down, and an upgrade needs all servers"))
+        .remedy(format!("bring it back or remove it. See why it is down: scpctl node explain {name}")))
+}
+
+pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value> {
+    let request: CityUpgrade = workflow::open(run.call.cluster(), None, &work.parameters)?;
+    // A stage's checkpoint lists the servers that are left, and starts with its own.
+    let saved = run.record().and_then(|it| it.checkpoints.get(STAGE)).cloned();
+    let mut is_started = saved.is_some();
+    let mut left: Vec<NodeId> = match saved {
+        Some(ids) => ids.split(' ').flat_map(str::parse).collect(),
+        None => prepare(run, work, &request).boxed().await?,
+    };
+    if request.check {
+        run.say("Nothing was installed.".into());
+        return Ok(Value::Null);
+    }
+    while !left.is_empty() {
+        if !std::mem::take(&mut is_started) {
+            left.sort_by_key(|id| *id == run.call.cluster().node());
+            let ids: Vec<String> = left.iter().map(ToString::to_string).collect();
+            run.update(OperationUpdate::StartStage(ids.join(" "))).await?;
+            run.call.renew(Consistency::Linearizable).await?;
+            all_are_up(&run.call)?;
+        }
+        Server::new(run, work, left.remove(0)).await?.upgrade().boxed().await?;
+    }
+    run.say("All servers have the available updates.".into());
+    Ok(Value::Null)
+}
+
+/// Has all servers download their packages concurrently, and returns those that need an installation or a reboot.
+async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Vec<NodeId>> {
+    let step = if request.offline { Step::PrepareOffline } else { Step::Prepare };
+    let (mut servers, mut outdated, mut versions) = (Vec::new(), Vec::new(), Vec::new());
+    for id in run.call.state.nodes.keys() {
+        servers.push(Server::new(run, work, *id).await?);
+    }
+    servers.sort_by_key(|it| it.node.name.clone());
+    for server in &servers {
+        server.send(step, SLOW).await.map_err(Problem::from)?.map_err(|why| server.unprepared(&why))?;
+    }
+    for server in &servers {
+        let (name, status) = (&server.node.name, server.settle(Step::Status).await?);
+        match status.phase {
+            Phase::Current => {}
+            Phase::Prepared => outdated.push(server.id),
+            _ => return Err(server.unprepared(&status.message)),
+        }
+        run.say(format!(
+            "{name}: {}{}.",
+            status.message,
+            if status.needs_reboot { "; needs a reboot" } else { "" }
+        ));
+        versions.push((name.clone(), status.version));
+    }
+    if let Some([(a, first), (b, second)]) = versions.windows(2).find(|pair| pair[0].1 != pair[1].1) {
+        return Err(refused(format!("nothing was installed: {a} would have scpd {first}, and {b} {second}"))
+            .remedy(
+                "give all servers the same apt sources, or the same files in /var/lib/scp-upgrade/packages",
+            ));
+    }
+    Ok(outdated)
+}
+
+/// The services that do not work, and the server if it is down or cannot run VMs: an id and a description for each.
+async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(String, String)>> {
+    let (services, node) =
+        (client.status().await?.services.unwrap_or_default(), client.get_node(node).await?);
+    let mut all = Vec::new();
+    for it in services.problems {
+        all.push((
+            it.id,
+            format!("{} {} does not work: {}", crate::probes::noun(it.kind), it.name, it.reason),
+        ));
+    }
+    if node.phase == v1::NodePhase::Down {
+        all.push((node.id, "the server is down".into()));
+    }
+    if node.compute == v1::ComputeKind::None {
+        all.push((
+            "compute".into(),
+            format!("the server runs no VMs: {}", node.compute_reason.unwrap_or_default()),
+        ));
+    }
+    Ok(all)
+}
+
+struct Server<'a> {
+    run: &'a Run,
+    host: Runner<'a>,
+    id: NodeId,
+    node: v1::Node,
+    services_within: Duration,
+}
+
+impl<'a> Server<'a> {
+    async fn new(run: &'a Run, work: &'a Workflow, id: NodeId) -> Result<Self> {
+        let host = Runner::new(run, work)?;
+        host.extend_wait(SLOW_WORK_S);
+        let node = host.client().await?.get_node(&id.to_string()).await?;
+        let services_within = Duration::from_secs(work.wait_s.max(SERVICES_WITHIN_S).into());
+        Ok(Self { run, host, id, node, services_within })
+    }
+
+    async fn send(
+        &self,
+        step: Step,
+        limit: Duration,
+    ) -> std::result::Result<std::result::Result<Status, String>, ClusterError> {
+        let operation = self.run.record().expect("an upgrade needs level 4, so it has a record").id;
+        self.run.call.cluster().call(self.id, UpgradePackages { operation, step }, limit).await
+    }
+
+    /// Repeats a step until the server has finished its work.
+    async fn settle(&self, step: Step) -> Result<Status> {
+        until(&self.host, &self.node.name, &self.remedy(), || async {
+            let status = match self.send(step, QUICK).await {
+                Ok(Ok(status)) => status,
+                Ok(Err(why)) => return Ok(Err(why)),
+                Err(_) => {
+                    self.check_membership().await?;
+                    return Ok(Err("waiting for scpd".into()));
+                }
+            };
+            Ok(match status.phase {
+                Phase::Preparing => Err("downloading packages".into()),
+                Phase::Installing => Err("installing packages".into()),
+                Phase::Starting => Err("checking the new scpd".into()),
+                Phase::RollingBack => Err("putting the previous packages back".into()),
+                _ => Ok(status),
+            })
+        })
+        .await
+    }
+
+    /// Fails if the server was removed. It reads the local state, because two servers have no quorum while one restarts.
+    async fn check_membership(&self) -> scp_client::client::Result<()> {
+        match self.run.call.cluster().read(Consistency::Stale).await {
+            Ok(it) if !it.state.nodes.contains_key(&self.id) => {
+                Err(ClientError::Problem(Box::new(Problem::not_found("node", &self.node.name))))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn remedy(&self) -> String {
+        format!("on {}, read /var/lib/scp-upgrade/log and: journalctl -u scpd -u scp-upgrade", self.node.name)
+    }
+
+    fn unprepared(&self, why: &str) -> Error {
+        refused(format!("nothing was installed: {} cannot prepare the upgrade", self.node.name))
+            .because(why)
+            .remedy("remove the cause, and repeat the command. Without a mirror: scpctl upgrade --offline")
+    }
+
+    async fn upgrade(&self) -> Result<()> {
+        let Self { host, node, .. } = self;
+        let (client, name) = (host.client().await?, &node.name);
+        let before = restart::before(host, client, node).await?;
+        let known = match host.checkpoint("faults") {
+            Some(saved) => saved,
+            None => {
+                let ids =
+                    faults(client, &node.id).await?.into_iter().map(|it| it.0).collect::<Vec<_>>().join(" ");
+                host.save("faults", &ids).await.map(|()| ids)?
+            }
+        };
+        if !host.was_published() {
+            if before.has_others {
+                self.vacate(client).boxed().await?;
+            }
+            if let Some(why) = self.new_fault(&known).await? {
+                let error = Error::failed(format!("the upgrade has stopped before {name}"));
+                return Err(error.because(why).remedy("scpctl status"));
+            }
+            host.publish().await?;
+        }
+        self.install(&known, &before.stale).boxed().await?;
+        if before.was_cordoned {
+            host.say(format!("{name} takes no VMs until: scpctl node uncordon {name}"));
+        } else if before.has_others {
+            client.uncordon_node(&node.id).await?;
+        }
+        host.say(format!("{name} is upgraded."));
+        Ok(())
+    }
+
+    fn restart(&self) -> NodeRestart {
+        NodeRestart { node: self.node.id.clone(), leave_vms: false }
+    }
+
+    async fn vacate(&self, client: &Client) -> Result<()> {
+        if let Some(vm) = client.preview_drain(&self.node.id).await?.disks_lost.first() {
+            return Err(refused(format!(
+                "VM {} would lose its disk, which only {} has",
+                vm.name, self.node.name
+            ))
+            .remedy(format!("replicate it first: scpctl vm stop {0} --wait && scpctl vm start {0}", vm.id)));
+        }
+        restart::vacate(&self.restart(), &self.host, client, &self.node).await
+    }
+
+    /// Waits until only the `known` faults are left. Returns another one that lasts.
+    async fn new_fault(&self, known: &str) -> Result<Option<String>> {
+        let (client, start) = (self.host.client().await?, Instant::now());
+        until(&self.host, &self.node.name, "scpctl status", || async {
+            let found = faults(client, &self.node.id).await?.into_iter().find(|it| !known.contains(&it.0));
+            Ok(match found.map(|it| it.1) {
+                Some(fault) if start.elapsed() < self.services_within => Err(fault),
+                outcome => Ok(outcome),
+            })
+        })
+        .await
+    }
+
+    /// Succeeds if the server keeps its new packages.
+    async fn install(&self, known: &str, stale: &[String]) -> Result<()> {
+        let (mut status, mut fault) = (self.settle(Step::Install).await?, self.host.checkpoint("fault"));
+        if status.phase == Phase::Installed && fault.is_none() {
+            fault = tokio::select! {
+                outcome = self.verify(status.needs_reboot, known, stale).boxed() => {
+                    outcome.map_err(|it| it.because("the server puts its previous packages back by itself"))?
+                }
+                () = self.poll_while_installed() => None,
+            };
+            // A replaced attempt fails here. The rollback may restart this runner, whose successor needs the cause.
+            if let Some(why) = &fault {
+                self.host.save("fault", why).await?;
+            }
+        }
+        status = self.settle(if fault.is_some() { Step::RollBack } else { Step::Keep }).await?;
+        let name = &self.node.name;
+        let mut error = Error::failed(match status.phase {
+            Phase::Kept => return Ok(()),
+            Phase::RolledBack => {
+                format!("the upgrade has failed on {name}, which runs its previous scpd again")
+            }
+            _ => format!("the upgrade and its rollback have failed on {name}"),
+        });
+        error.why.extend(fault.into_iter().chain([status.message]).filter(|it| !it.is_empty()));
+        // The failure ends the drain only if the server is up by then.
+        error.why.extend(self.new_fault(known).await?.map(|it| format!("after the rollback, {it}")));
+        Err(error
+            .because("Debian's updates stay, and the servers before it stay upgraded")
+            .remedy(self.remedy()))
+    }
+
+    /// Returns the reason for a rollback, if there is one.
+    async fn verify(&self, needs_reboot: bool, known: &str, stale: &[String]) -> Result<Option<String>> {
+        let Self { host, node, .. } = self;
+        if needs_reboot || host.checkpoint("boot").is_some() {
+            host.reboot(node, &self.restart()).await?;
+        }
+        let fault = self.new_fault(known).await?;
+        if fault.is_none() {
+            restart::wait_for_resync(host, host.client().await?, node, stale).await?;
+        }
+        Ok(fault)
+    }
+
+    async fn poll_while_installed(&self) {
+        while !matches!(self.send(Step::Status, QUICK).await, Ok(Ok(it)) if it.phase != Phase::Installed) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The upgrade of all servers, with a stand-in for `debian/upgrade`. `cargo xtask demo upgrade` runs that script.
+
+use std::{
+    collections::BTreeMap,
+    sync::{MutexGuard, atomic::Ordering},
+    time::Duration,
+};
+
+use axum::http::Method;
+use scp_api::cluster::upgrade::{Phase, Status, Step};
+use scp_model::{Level, NodeId, node::Compute};
+use scp_state::level::ROLLBACK_MS_MAX;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::city::{City, TestCluster};
+
+fn status(phase: Phase) -> Status {
+    Status { phase, version: "2".into(), needs_reboot: false, message: String::new() }
+}
+
+impl TestCluster {
+    pub fn packages(&self) -> MutexGuard<'_, BTreeMap<NodeId, Status>> {
+        self.upgrades.lock().expect("no panic")
+    }
+
+    /// By default only the other servers have updates, and install them at once. A test ends the installation of a `slow` package.
+    pub fn step_upgrade(&self, node: NodeId, step: Step) -> Status {
+        let first = if node == self.node { Phase::Current } else { Phase::Prepared };
+        let mut all = self.packages();
+        let it = all.entry(node).or_insert_with(|| status(first));
+        it.phase = match (step, it.phase) {
+            (Step::Install, Phase::Prepared) if it.message == "slow" => Phase::Installing,
+            (Step::Install, Phase::Prepared) => Phase::Installed,
+            (Step::Keep, Phase::Installed) => Phase::Kept,
+            (Step::RollBack, Phase::Installed) => Phase::RolledBack,
+            (_, phase) => phase,
+        };
+        it.clone()
+    }
+}
+
+/// Two servers with updates, of which the second is installing. Returns it, and the operation's path.
+async fn installing() -> (City, NodeId, String) {
+    let city = City::risen().await;
+    let second = city.add_node("second");
+    let slow = Status { message: "slow".into(), ..status(Phase::Prepared) };
+    city.cluster.packages().extend([(city.cluster.node, status(Phase::Prepared)), (second, slow)]);
+    let path = start(&city).await;
+    assert!(city.cluster.snapshot().nodes[&second].draining);
+    (city, second, path)
+}
+
+async fn start(city: &City) -> String {
+    let started = city.post("admin", "/v1/upgrade", json!({})).await.expect(202);
+    sleep(Duration::from_secs(5)).await;
+    format!("/v1/operations/{}", started["id"].as_str().expect("an id"))
+}
+
+/// Returns the ended operation, and the phases of the second server and of the runner's.
+async fn finish(city: &City, second: NodeId, path: &str, outcome: Status) -> (Value, [Phase; 2]) {
+    city.cluster.packages().insert(second, outcome);
+    sleep(Duration::from_secs(620)).await;
+    assert!(city.cluster.snapshot().nodes.values().all(|it| it.schedulable));
+    let phases = [second, city.cluster.node].map(|id| city.cluster.packages()[&id].phase);
+    (city.get("admin", path).await.ok(), phases)
+}
+
+/// Whether the level could rise after so long, if all servers had the next release.
+fn may_rise(city: &City, after_ms: u64) -> bool {
+    let mut state = city.cluster.snapshot();
+    state.level = Level(0);
+    state.level_within_reach(state.time.plus_ms(after_ms)).is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgrade_runs_alone_and_holds_the_level_until_its_end() {
+    let (city, second, path) = installing().await;
+    city.post("admin", "/v1/upgrade", json!({})).await.problem("name_taken");
+    city.post("admin", "/v1/operations", json!({ "node_restart": { "node": "n1" } }))
+        .await
+        .problem("name_taken");
+    assert!(!may_rise(&city, ROLLBACK_MS_MAX));
+    let (ended, phases) =
+        finish(&city, second, &path, Status { needs_reboot: true, ..status(Phase::Installed) }).await;
+    assert_eq!((&ended["phase"], phases), (&json!("succeeded"), [Phase::Kept; 2]), "{ended}");
+    assert_eq!(city.cluster.reboots.load(Ordering::Relaxed), 1);
+    assert!(may_rise(&city, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_upgrade_finishes_its_server_and_starts_no_other() {
+    let (city, second, path) = installing().await;
+    assert_eq!(
+        city.by("admin", Method::POST, &format!("{path}/cancel")).send().await.ok()["phase"],
+        "running"
+    );
+    let (ended, phases) = finish(&city, second, &path, status(Phase::Installed)).await;
+    assert_eq!((&ended["phase"], phases), (&json!("cancelled"), [Phase::Kept, Phase::Prepared]), "{ended}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_fails_its_check_is_rolled_back_and_stops_the_upgrade() {
+    let (city, second, path) = installing().await;
+    let mut state = city.cluster.snapshot();
+    state.nodes.get_mut(&second).expect("it has joined").profile.compute =
+        Compute::None { reason: "QEMU fails".into() };
+    city.cluster.reset(state);
+    let (ended, phases) = finish(&city, second, &path, status(Phase::Installed)).await;
+    assert_eq!(phases, [Phase::RolledBack, Phase::Prepared], "{ended}");
+    assert!(ended["error"]["reason"].to_string().contains("runs no VMs"), "{ended}");
+    assert!(!may_rise(&city, 0) && may_rise(&city, ROLLBACK_MS_MAX));
+
+    city.cluster.packages().insert(second, Status { version: "3".into(), ..status(Phase::Prepared) });
+    let mixed = city.get("admin", &start(&city).await).await.ok();
+    assert!(mixed["error"]["detail"].to_string().contains("n1 would have scpd 2, and second 3"), "{mixed}");
+    assert!(!may_rise(&city, 0));
+}

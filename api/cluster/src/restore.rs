@@ -13,6 +13,7 @@ use scp_model::{
     backup_target::RepositoryKey,
     database::fetched::{DatabaseDescription, FetchedFiles},
     hardware::FirmwareStores,
+    image::Firmware,
     keys::KeyName,
     vault::VaultVolume,
 };
@@ -32,6 +33,8 @@ pub trait Restores: std::fmt::Debug + Send + Sync + 'static {
     /// Opens a volume for a [fill](scp_model::fill), which writes a backup into it, through the volume's head
     /// on this node.
     async fn write_volume(&self, volume: ResourceId, head: Epoch) -> io::Result<Box<dyn VolumeSink>>;
+    /// Detects the firmware that boots a disk from its first MiB.
+    fn detect_firmware(&self, start: &[u8]) -> Option<Firmware>;
 }
 
 #[async_trait]

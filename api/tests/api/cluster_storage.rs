@@ -27,7 +27,7 @@ impl TestCluster {
         self.apply_as(Actor::Node(self.node), Command::Report(batch)).result.expect("the report is accepted");
     }
 
-    /// Gives each volume a replica and an unfinished snapshot. Volumes without a snapshot are copied.
+    /// Gives each volume a replica and an unfinished snapshot. Volumes without a snapshot are copied, unless they were restored.
     pub fn allow_snapshots(&self) {
         for (volume, status) in self.snapshot().storage.volumes {
             let assign = AssignReplica { volume, node: self.node, wanted: true, basis: status.revision };
@@ -53,7 +53,8 @@ impl Storage for TestCluster {
     ) -> Result<Option<TakenSnapshot>, ClusterError> {
         let (state, id) = (self.snapshot(), ImageId(uuid::Uuid::new_v4()));
         for &volume in volumes {
-            let Some(status) = state.storage.volumes.get(&volume).filter(|it| !it.snapshots.is_empty())
+            let status = state.storage.volumes.get(&volume).filter(|it| !it.replicas.is_empty());
+            let Some(status) = status.filter(|it| !it.snapshots.is_empty() || it.restored_mib.is_some())
             else {
                 return Ok(None);
             };

@@ -7,7 +7,7 @@ use scp_api::{
     cluster::Consensus,
     server::{Api, Options},
 };
-use scp_model::Level;
+use scp_model::{Level, ResourceId, volume::Contents};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -106,6 +106,22 @@ async fn a_clone_of_a_volume_in_use_gets_its_data() {
     assert_eq!(city.cluster.images.lock().unwrap()[&image], "disk");
     assert_eq!(os.get(&clone).await.expect(200)["volume"]["bootable"], "false");
     assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clone_is_filled_from_a_snapshot_in_the_replicas() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let source: ResourceId = id_in(&os.made("volume", json!({ "size": 1 })).await).parse().unwrap();
+    city.cluster.allow_snapshots();
+    city.cluster.state.lock().unwrap().storage.volumes.get_mut(&source).unwrap().contents = Contents::Equal;
+    let clone = os.made("volume", json!({ "source_volid": source.to_string() })).await;
+    assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"], json!([]));
+    sleep(Duration::from_secs(20)).await;
+    let state = city.cluster.snapshot();
+    let revert = state.revert_of(id_in(&clone).parse().unwrap()).expect("no node has written it");
+    assert!(state.has_snapshot(source, revert.id));
+    assert!(state.compute.images.values().all(|it| it.is_deleted && it.is_in_replicas()));
 }
 
 #[tokio::test(start_paused = true)]

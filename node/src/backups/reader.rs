@@ -14,12 +14,16 @@ use scp_cluster::{
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSink, VolumeSize},
 };
 use scp_database::Chain;
-use scp_drivers::firmware::backup::{FirmwareFiles, from_files};
+use scp_drivers::{
+    firmware::backup::{FirmwareFiles, from_files},
+    images::boot,
+};
 use scp_model::{
     Digest, Epoch, ResourceId, Subject, Timestamp,
     backup_target::RepositoryKey,
     database::fetched::{DatabaseDescription, FetchedFiles},
     hardware::FirmwareStores,
+    image::Firmware,
     keys::KeyName,
     vault::VaultVolume,
 };
@@ -81,6 +85,10 @@ impl Restores for NodeRestores {
 
     async fn read_vault(&self, volume: &VaultVolume, cursor: u64) -> io::Result<Extents> {
         crate::vault::restore::read_volume(&self.0, volume, cursor).await
+    }
+
+    fn detect_firmware(&self, start: &[u8]) -> Option<Firmware> {
+        boot::firmware(&start[..start.len().min(boot::BEGINNING_BYTES)]).ok()
     }
 
     async fn write_volume(&self, volume: ResourceId, head: Epoch) -> io::Result<Box<dyn VolumeSink>> {

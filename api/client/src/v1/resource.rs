@@ -452,6 +452,9 @@ pub struct VolumeChange {
     /// Reverts the volume even if it was created from `image`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revert: bool,
+    /// Reverts the volume even if `image` is a snapshot or copy of another volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
     /// Start verifying all replicas against their checksums. Damaged blocks are repaired from another replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check: bool,

@@ -18,7 +18,12 @@ use scp_model::{
     volume::Volume,
     volume_snapshot::SnapshotOwner,
 };
-use scp_server::{Action, Scope, operations::Run, routes::image::volume_may_be_here, upload::upload_place};
+use scp_server::{
+    Action, Scope,
+    operations::Run,
+    routes::image::{copy_keeps_policy, volume_may_be_here},
+    upload::upload_place,
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::OwnedSemaphorePermit,
@@ -73,24 +78,31 @@ impl VolumeCopy {
     }
 
     /// Takes a snapshot in the volume's replicas. If they cannot have one, it starts the copy.
-    pub(crate) async fn snapshot(mut self, os: &mut Os) -> Result<ImageId> {
-        let (volume, id) = (self.volume, self.image.id);
+    pub(crate) async fn snapshot(self, os: &mut Os) -> Result<ImageId> {
+        if self.try_snapshot(os).await? { Ok(self.image.id) } else { self.start(os).await }
+    }
+
+    /// Registers the image as a snapshot in the volume's replicas. Returns false if they cannot have one.
+    pub(crate) async fn try_snapshot(&self, os: &mut Os) -> Result<bool> {
+        let (volume, mut image) = (self.volume, self.image.clone());
         os.may(Action::ResourceManage, Scope::Project(self.image.project))?;
         os.may(Action::ImageManage, Scope::Project(self.image.project))?;
         os.may_read(Access::Content, volume::subject(volume)).await?;
+        copy_keeps_policy(os, volume, self.image.project)?;
         let taken = os
             .cluster()
             .take_snapshot(None, &[volume], SnapshotOwner::Unclaimed)
             .await
             .map_err(Problem::from)?;
-        let Some(taken) = taken else { return self.start(os).await };
+        let Some(taken) = taken else { return Ok(false) };
         os.catch_up(0).await?;
         os.look(Access::Content, volume::subject(volume)).await?;
-        self.image.changes.push(ImageChange::Snapshot { volume, id: taken.id });
-        register(os, self.image, Pending::InReplicas).await.map(|()| id)
+        // The claim comes first, because it would overwrite the source that marks a clone's image.
+        image.changes.insert(0, ImageChange::Snapshot { volume, id: taken.id });
+        register(os, image, Pending::InReplicas).await.map(|()| true)
     }
 
-    fn is_resumed(&self, run: &Run) -> bool {
+    pub(crate) fn is_resumed(&self, run: &Run) -> bool {
         created_before(run).contains(&Subject::Image(self.image.id))
     }
 
@@ -115,6 +127,7 @@ impl VolumeCopy {
         let (resource, volume) = os.resource::<Volume>("Volume", &self.volume.to_string())?;
         os.may(Action::ResourceManage, resource.project.map_or(Scope::City, Scope::Project))?;
         volume_may_be_here(os, resource)?;
+        copy_keeps_policy(os, self.volume, self.image.project)?;
         os.look(Access::Content, Subject::Resource(resource.key())).await?;
         let base = volume.image.and_then(|id| os.state.compute.images.get(&id));
         let (bytes, format): (ByteStream, _) = match base {

@@ -191,7 +191,7 @@ pub(crate) struct ClonePlan {
 }
 
 impl ClonePlan {
-    /// Creates the clone, copies its source into an image, and reverts the clone to that image. If the image
+    /// Creates the clone, takes a snapshot or copy of its source, and reverts the clone to that image. If the image
     /// is gone before the revert, the clone has the status `error`.
     pub(crate) async fn execute(&self, os: &mut Os, run: &Run) -> Result<()> {
         let id = self.volume.id;
@@ -203,7 +203,7 @@ impl ClonePlan {
             os.run(V1::delete(format!("/v1/volumes/{id}?purge=true"))).await?;
         }
         let Some((image, copying)) = begun? else { return Ok(()) };
-        let filled = copying.fill(os, run).await;
+        let filled = if let Some(copying) = copying { copying.fill(os, run).await } else { Ok(()) };
         let os = &mut os.publishing();
         let reverted = if filled.is_ok() { revert(os, id, image).await } else { filled };
         if os.state.compute.images.get(&image).is_some_and(|it| !it.is_deleted) {
@@ -213,13 +213,19 @@ impl ClonePlan {
     }
 
     /// Gives the clone the data class of its source, and registers its image if it needs one.
-    async fn begin(&self, os: &mut Os, run: &Run) -> Result<Option<(ImageId, Copying<'_>)>> {
+    async fn begin(&self, os: &mut Os, run: &Run) -> Result<Option<(ImageId, Option<Copying<'_>>)>> {
         if let Some(class) = os.state.class_of_copy(self.source) {
             let set = SetDataClass { subject: subject(self.volume.id), class: Some(class) };
             os.commit(Command::SetDataClass(set), None).await?;
         }
         let Some(copy) = &self.copy else { return Ok(None) };
-        Ok(Some((copy.image.id, Copying::begin(os, run, slice::from_ref(copy)).await?)))
+        let is_snapshot = match copy.is_resumed(run) {
+            true => os.state.compute.images.get(&copy.image.id).is_some_and(|it| it.is_in_replicas()),
+            false => copy.try_snapshot(os).await?,
+        };
+        let copying =
+            if is_snapshot { None } else { Some(Copying::begin(os, run, slice::from_ref(copy)).await?) };
+        Ok(Some((copy.image.id, copying)))
     }
 }
 

@@ -9,12 +9,15 @@ use scp_model::{
     volume_snapshot::SnapshotOwner,
 };
 
-use super::Run;
+use super::{
+    Run,
+    restore::volume::{as_snapshot, can_fill},
+};
 use crate::{
     authorize::Scope,
     call::Call,
     routes::{
-        image::{About, action_for, firmware, readable_volume, worth_sending},
+        image::{About, action_for, copy_keeps_policy, firmware, readable_volume, worth_sending},
         pull,
         resource::backup,
     },
@@ -23,9 +26,21 @@ use crate::{
 
 pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Problem> {
     run.call.may(action_for(work.visibility), Scope::Project(work.project))?;
+    let CopyImage { image: id, project, visibility, .. } = *work;
+    let needs_file = work.is_standalone || work.firmware.is_some() || visibility == Visibility::Public;
+    if let CopySource::Backup(reference) = work.source
+        && !needs_file
+        && can_fill(run)
+    {
+        let saved = backup::find(&run.call, reference).await?.backup;
+        let about = About { id, project, name: work.name.clone(), visibility };
+        let last = Box::pin(as_snapshot(run, reference.schedule, saved, about)).await?;
+        return run.finish(last).await;
+    }
     if run.record().is_none_or(|it| it.created.is_empty()) {
         if let CopySource::Volume(volume) = work.source {
             readable_volume(&run.call, &volume.to_string(), None)?;
+            copy_keeps_policy(&run.call, volume, work.project)?;
             run.call.look(Access::Content, subject(volume)).await?;
         }
         if let Some(claim) = snapshot(&run.call, work).await? {

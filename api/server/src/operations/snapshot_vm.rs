@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use scp_cluster::{ByteStream, ClusterError};
+use scp_cluster::{ByteStream, ClusterError, SavedVolume};
 use scp_model::{
     Command, Level, Name, Rejection, ResourceId, Subject, Timestamp,
     command::{Access, CreateImage, RecordVmSnapshot},
@@ -13,10 +13,13 @@ use scp_model::{
     volume_snapshot::{SnapshotOwner, TakenSnapshot},
 };
 
-use super::Run;
+use super::{
+    Run,
+    restore::volume::{as_snapshot, can_fill},
+};
 use crate::{
     routes::{
-        image::{About, worth_sending},
+        image::{About, copy_keeps_policy, worth_sending},
         resource::backup,
         vm_snapshot::may_snapshot,
     },
@@ -24,10 +27,10 @@ use crate::{
 };
 
 /// A VM's disks, captured at one instant and not copied yet.
-struct Taken {
+struct Taken<D = Disk> {
     at: Timestamp,
     consistency: SnapshotConsistency,
-    disks: Vec<Disk>,
+    disks: Vec<D>,
 }
 
 struct Disk {
@@ -41,7 +44,8 @@ struct Disk {
 pub(super) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Problem> {
     may_snapshot(&run.call, work.project)?;
     let Taken { at: taken_at, consistency, disks } = match work.backup {
-        Some(backup) => restore(run, work, backup).await?,
+        Some(backup) if can_fill(run) => return Box::pin(restore(run, work, backup)).await,
+        Some(backup) => read_set(run, work, backup).await?,
         None => {
             let (sources, images) = admit(run, work).await?;
             let ids: Vec<ResourceId> = sources.iter().map(|source| source.id).collect();
@@ -118,6 +122,7 @@ async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<A
         .map(|(it, volume)| SourceVolume { id: it.id, name: it.name.clone(), is_root: volume.is_root })
         .collect();
     let images = images(run, work, &sources)?;
+    sources.iter().try_for_each(|it| copy_keeps_policy(call, it.id, work.project))?;
     call.look(Access::Content, Subject::Vm(work.vm)).await?;
     Ok((sources, images))
 }
@@ -139,10 +144,26 @@ async fn capture(
     Ok(Taken { at: capture.at, consistency: capture.consistency, disks: disks.collect() })
 }
 
-async fn restore(run: &Run, work: &SnapshotVm, reference: BackupReference) -> Result<Taken, Problem> {
-    let call = &run.call;
-    let backup::Found { backup, set } = backup::find(call, reference).await?;
-    set.iter().try_for_each(backup::fits_image)?;
+async fn restore(run: &mut Run, work: &SnapshotVm, reference: BackupReference) -> Result<(), Problem> {
+    let Taken { at: taken_at, consistency, disks } = find_set(run, work, reference).await?;
+    let mut images = BTreeMap::new();
+    for (source, image, saved) in disks {
+        images.insert(image.id, source);
+        let delete = as_snapshot(run, reference.schedule, saved, image).await?;
+        run.commit(delete).await?;
+    }
+    let record = RecordVmSnapshot { vm: work.vm, name: work.name.clone(), taken_at, consistency, images };
+    run.finish(Command::RecordVmSnapshot(Box::new(record))).await
+}
+
+type SavedDisk = (SourceVolume, About, SavedVolume);
+
+async fn find_set(
+    run: &Run,
+    work: &SnapshotVm,
+    reference: BackupReference,
+) -> Result<Taken<SavedDisk>, Problem> {
+    let backup::Found { backup, set } = backup::find(&run.call, reference).await?;
     let Some(about) = backup.set.filter(|about| about.disks == set.len() as u64) else {
         let why = format!("was not taken with all disks of its VM; see: scpctl backup list {}", backup.name);
         return Err(Problem::invalid_field("backup", why));
@@ -152,10 +173,18 @@ async fn restore(run: &Run, work: &SnapshotVm, reference: BackupReference) -> Re
         .map(|it| SourceVolume { id: it.volume, name: it.name.clone(), is_root: it.boots })
         .collect();
     let images = images(run, work, &sources)?;
-    let disks = sources.into_iter().zip(images).zip(set).map(|((source, image), saved)| {
-        let (cluster, size_bytes) = (call.server.shared.cluster.clone(), saved.size_bytes);
+    let disks =
+        sources.into_iter().zip(images).zip(set).map(|((source, image), saved)| (source, image, saved));
+    Ok(Taken { at: backup.at, consistency: about.consistency, disks: disks.collect() })
+}
+
+async fn read_set(run: &Run, work: &SnapshotVm, reference: BackupReference) -> Result<Taken, Problem> {
+    let Taken { at, consistency, disks } = find_set(run, work, reference).await?;
+    disks.iter().try_for_each(|(_, _, saved)| backup::fits_image(saved))?;
+    let disks = disks.into_iter().map(|(source, image, saved)| {
+        let (cluster, size_bytes) = (run.call.server.shared.cluster.clone(), saved.size_bytes);
         let contents = Box::pin(async move { Ok(cluster.read_backup(reference.schedule, saved).await?.1) });
         Disk { source, image, size_bytes, contents }
     });
-    Ok(Taken { at: backup.at, consistency: about.consistency, disks: disks.collect() })
+    Ok(Taken { at, consistency, disks: disks.collect() })
 }

@@ -19,6 +19,7 @@ use scp_model::{
     database::fetched::{DatabaseDescription, FetchedFiles},
     fact::ReportBatch,
     hardware::{FirmwareStores, StoreContents},
+    image::Firmware,
     keys::{KeyName, Wrapped, WrappedSecret},
     resource::Spec,
     saved::{SETTINGS_FILE, SavedSettings, SavedSpec},
@@ -141,6 +142,10 @@ impl Restores for FakeRestores {
 
     async fn read_vault(&self, _: &scp_model::vault::VaultVolume, _: u64) -> io::Result<Extents> {
         Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn detect_firmware(&self, _: &[u8]) -> Option<Firmware> {
+        Some(Firmware::Uefi)
     }
 
     async fn write_volume(&self, _: ResourceId, _: Epoch) -> io::Result<Box<dyn VolumeSink>> {

@@ -77,7 +77,7 @@ pub struct Restore {
     /// All disks of its VM, from the last backup that took them at one instant; they become a snapshot of the VM
     #[arg(long)]
     all_disks: bool,
-    /// Restore each disk, also a boot disk, into a new volume: without an unencrypted image, and of any size
+    /// Restore each disk, also a boot disk, into a new volume
     #[arg(long)]
     volumes: bool,
 }
@@ -397,7 +397,9 @@ async fn restore_one(
     let made = follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
     let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
     if backup.boots {
-        app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
+        if !made.in_replicas {
+            app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));
+        }
         app.out.talk(format!(
             "A VM from it: scpctl vm create NAME --image {name}\n\
              Or back into {old}, while its VM is stopped: scpctl volume revert {old} {name}"

@@ -41,11 +41,21 @@ pub(super) async fn snapshot(app: &App, volume: &str, name: &str) -> Result<v1::
     snapshot_as(app, volume, about).await
 }
 
-/// A complete copy, for a new volume to start from.
-pub(super) async fn copy(app: &App, volume: &str, name: &str) -> Result<v1::Image> {
-    let about =
-        v1::ImageUpload { name: name.into(), project: app.project(), standalone: true, ..Default::default() };
-    snapshot_as(app, volume, about).await
+/// Creates a volume or share with the contents of `volume`, through a temporary snapshot.
+pub(super) async fn clone(
+    app: &App,
+    volume: &str,
+    order: v1::VolumeCreate,
+    is_protected: bool,
+) -> Result<v1::Resource<v1::Volume>> {
+    let snapshot = snapshot(app, volume, &order.name).await?;
+    let order = v1::VolumeCreate { image: Some(snapshot.id.clone()), ..order };
+    let made = super::create_protected::<v1::Volume>(app, &order, is_protected).await;
+    // The replicas retain a deleted snapshot until the clone has its data. A copied image stays as the clone's base.
+    if snapshot.in_replicas {
+        app.client().await?.delete_image(&snapshot.id, None).await?;
+    }
+    made
 }
 
 /// Takes a snapshot with all the options that an image can have.

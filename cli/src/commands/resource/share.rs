@@ -51,6 +51,9 @@ pub enum Command {
         share: String,
         /// Name or id of the image
         snapshot: String,
+        /// Accept a snapshot or copy of another share
+        #[arg(long)]
+        force: bool,
         /// Do not ask
         #[arg(long, short)]
         yes: bool,
@@ -174,12 +177,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Snapshot { share, name } => {
             app.out.data(&copies::snapshot(app, share, name).await?, image::show)
         }
-        Command::Revert { share, snapshot, yes } => {
-            volume::run(
-                &volume::Command::Revert { volume: share.clone(), snapshot: snapshot.clone(), yes: *yes },
-                app,
-            )
-            .await
+        Command::Revert { share, snapshot, force, yes } => {
+            let (volume, snapshot) = (share.clone(), snapshot.clone());
+            volume::run(&volume::Command::Revert { volume, snapshot, force: *force, yes: *yes }, app).await
         }
     }
 }
@@ -197,22 +197,22 @@ async fn create(args: &Create, app: &App) -> Result<()> {
         let change = VolumeChange { share: true, size_mib, replicas: args.replicas, ..Default::default() };
         client.change_resource(name, app.within(name).as_deref(), &change).await?
     } else {
-        let image = match &args.from_volume {
-            Some(volume) => Some(copies::copy(app, volume, name).await?.id),
-            None => args.from_image.clone(),
-        };
+        let is_blank = args.from_volume.is_none() && args.from_image.is_none();
         let order = VolumeCreate {
             name: name.clone(),
             project: app.project(),
-            size_mib: size_mib.or(image.is_none().then_some(scp_package::push::SHARE_SIZE_MIB)),
-            image,
+            size_mib: size_mib.or(is_blank.then_some(scp_package::push::SHARE_SIZE_MIB)),
+            image: args.from_image.clone(),
             replicas: args.replicas,
             share: true,
             network: args.network.clone(),
             encrypted: args.unencrypted.then_some(false),
             ..VolumeCreate::default()
         };
-        super::create_protected(app, &order, args.protect).await?
+        match &args.from_volume {
+            Some(volume) => copies::clone(app, volume, order, args.protect).await?,
+            None => super::create_protected(app, &order, args.protect).await?,
+        }
     };
     explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
     if app.global.wait {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use scp_client::v1::{EncryptionState, VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica};
+use scp_client::v1::{EncryptionState, Resource, VmPhase, Volume, VolumeChange, VolumeCreate, VolumeReplica};
 
 use super::{Shown, Verb, copies, name as name_of, run as run_verb, share, taken_up, yes_no};
 use crate::{
@@ -77,11 +77,11 @@ pub enum Command {
         /// Name of the image
         name: String,
     },
-    /// Make a new volume with the same contents, by way of an image of that name
+    /// Make a new volume with the same contents, by way of a snapshot of that name
     Clone {
         /// Name or id of the volume
         volume: String,
-        /// Name of the new volume, and of the image
+        /// Name of the new volume
         name: String,
         /// VM that gets it
         #[arg(long)]
@@ -93,6 +93,9 @@ pub enum Command {
         volume: String,
         /// Name or id of the image
         snapshot: String,
+        /// Accept a snapshot or copy of another volume
+        #[arg(long)]
+        force: bool,
         /// Do not ask
         #[arg(long, short)]
         yes: bool,
@@ -269,13 +272,12 @@ async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
         .remedy(format!("Unmount it in that guest, then: scpctl volume detach {volume} --wait")))
 }
 
-pub async fn create(app: &App, order: &VolumeCreate) -> Result<()> {
-    create_as(app, order, false).await
+async fn create_as(app: &App, order: &VolumeCreate, is_protected: bool) -> Result<()> {
+    show_created(app, order, super::create_protected::<Volume>(app, order, is_protected).await?).await
 }
 
-async fn create_as(app: &App, order: &VolumeCreate, is_protected: bool) -> Result<()> {
+async fn show_created(app: &App, order: &VolumeCreate, made: Resource<Volume>) -> Result<()> {
     let client = app.client().await?;
-    let made = super::create_protected::<Volume>(app, order, is_protected).await?;
     explain::warn_if_unplaceable::<Volume>(&made.id, app).await;
     taken_up(app, order.vm.as_deref()).await?;
     let made = if app.global.wait { wait::volume(app, client, &made.id).await? } else { made };
@@ -306,9 +308,8 @@ pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) ->
 }
 
 async fn clone(app: &App, volume: &str, name: &str, vm: Option<String>) -> Result<()> {
-    let image = Some(copies::copy(app, volume, name).await?.id);
-    create(app, &VolumeCreate { name: name.into(), project: app.project(), image, vm, ..Default::default() })
-        .await
+    let order = VolumeCreate { name: name.into(), project: app.project(), vm, ..Default::default() };
+    show_created(app, &order, copies::clone(app, volume, order.clone(), false).await?).await
 }
 
 async fn encrypt(app: &App, volume: &str) -> Result<()> {
@@ -386,14 +387,15 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&image, crate::commands::image::show)
         }
         Command::Clone { volume, name, vm } => clone(app, volume, name, vm.clone()).await,
-        Command::Revert { volume, snapshot, yes } => {
+        Command::Revert { volume, snapshot, force, yes } => {
             if terminal::is_there() {
                 let question =
                     format!("Replace all data on volume {volume} with {snapshot}? This cannot be undone.");
                 terminal::confirm(&question, *yes)?;
             }
             let (image, revert) = (Some(snapshot.clone()), may_stem_from(app, volume, snapshot).await?);
-            change_replicas(app, volume, VolumeChange { image, revert, ..VolumeChange::default() }).await
+            let change = VolumeChange { image, revert, force: *force, ..VolumeChange::default() };
+            change_replicas(app, volume, change).await
         }
         Command::Accept { volume, server, yes } => accept(app, volume, server, *yes).await,
         Command::Check { volume } => super::volume_check::run(app, volume).await,

@@ -92,6 +92,8 @@ pub enum ImageChange {
     },
     /// The image gets a copy of its snapshot's data, and the replicas then remove the snapshot.
     Standalone,
+    /// The image boots by UEFI. A snapshot has no file in which a node could detect that.
+    Uefi,
 }
 
 /// Deletes an image that may be in use. Its data stays until the last VM or volume that reads from it is gone.

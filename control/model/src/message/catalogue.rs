@@ -104,7 +104,7 @@ catalogue! {
     target_needs_recovery_code() = "the city has no recovery code, which a rebuild from these backups needs";
     other_target_there(target) = "this location does not hold the backups of the target {target}";
     target_added_already(target) = "this location is already the target {target}";
-    target_paused(target) = "{target} is paused: scpctl backup target change {target} --resume";
+    target_paused(target) = "{target} is paused: scpctl backup target set {target} --resume";
     recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";
     target_retains_nothing(target) = "{target} does not retain deleted backups; only S3 and partner cities do";
     city_is_rehearsal() = "this city is the rehearsal of a recovery, and only reads its backup targets";

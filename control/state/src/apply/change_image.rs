@@ -121,6 +121,7 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
             return state.claim_snapshot(id, *volume, *snapshot);
         }
         ImageChange::Standalone => return state.make_standalone(id),
+        ImageChange::Uefi => _ = state.compute.uefi_images.insert(id),
         ImageChange::ClassOf(volume) => {
             state.inherit_class(id, *volume);
             return replicas_may_stay(state, id);

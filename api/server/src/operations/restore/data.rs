@@ -41,7 +41,7 @@ use crate::{
 /// Interval at which the cursor is saved. An interruption repeats at most this much work.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait for the volume's head to start. It is longer than the failover of a replica's server.
-const HEAD_WITHIN: Duration = Duration::from_secs(600);
+pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(600);
 /// Writing a backup into a volume fails after this many consecutive heads have made no progress.
 const HEADS_MAX: u32 = 5;
 

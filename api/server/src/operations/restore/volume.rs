@@ -5,24 +5,34 @@ use std::io;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::ready, stream};
 use scp_cluster::{
-    ByteStream,
+    ByteStream, SavedVolume,
     restore::{Extents, VolumeSize},
 };
 use scp_model::{
-    Digest, Kind, ResourceId, ResourceKey, Subject,
+    Command, Digest, ImageId, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit,
+    command::{DeleteResource, ImageChange},
+    image::Firmware,
     operation::{BackupReference, Workflow},
     vault::VaultVolume,
+    volume_snapshot::SnapshotOwner,
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use tokio::{io::AsyncReadExt, time::timeout};
+use tokio::{
+    io::AsyncReadExt,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::io::StreamReader;
 
-use super::data::{check_space, fill_from, renew, restores, unreadable};
+use super::data::{HEAD_WITHIN, check_space, fill_from, renew, restores, unreadable};
 use crate::{
+    Code,
     authorize::{Action, Scope},
-    operations::{Run, host, run::STALLED_AFTER, workflow},
-    routes::resource::backup,
+    operations::{Run, host, run::STALLED_AFTER, runner::DEBOUNCE, workflow},
+    routes::{
+        image::{About, worth_sending},
+        resource::backup,
+    },
     v1::{self, Problem},
 };
 
@@ -33,10 +43,81 @@ const BLOCK_BYTES: u64 = 1 << 20;
 pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     let reference: BackupReference = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
     let saved = backup::find(&run.call, reference).await?.backup;
-    if created_volume(run).is_none() {
+    let id = ResourceId(run.call.made(run.record())?.id.0);
+    let new = NewVolume { id, name: work.name.to_string(), project: run.call.made(work.project)? };
+    into_new_volume(run, reference.schedule, saved, new).await?;
+    Ok(json!(v1::Reference { id: id.to_string(), name: work.name.to_string() }))
+}
+
+/// Whether this run can fill a volume. It cannot during an upgrade from release 0.3.
+pub(crate) fn can_fill(run: &Run) -> bool {
+    run.record().is_some() && restores(&run.call).is_ok()
+}
+
+/// The id of the volume whose replicas hold an image that [`as_snapshot`] has restored.
+pub(crate) fn holder_of(image: ImageId) -> ResourceId {
+    ResourceId(image.0)
+}
+
+/// Restores a schedule's backup as an image whose data is encrypted: the snapshot of a temporary volume. Returns the command
+/// that deletes this volume, whose replicas then stay as long as the image.
+pub(crate) async fn as_snapshot(
+    run: &mut Run,
+    schedule: ResourceId,
+    saved: SavedVolume,
+    image: About,
+) -> Result<Command, Problem> {
+    let id = holder_of(image.id);
+    if !has_created(run, Subject::Image(image.id)) {
+        worth_sending(&run.call, &image, 1)?;
+        let is_uefi = saved.boots && firmware(run, schedule, saved.clone()).await? == Some(Firmware::Uefi);
+        let name = format!("restoring-{:08x}", id.0.as_u128() & 0xffff_ffff);
+        into_new_volume(run, schedule, saved, NewVolume { id, name, project: image.project }).await?;
+        // A snapshot is refused until the fill's head has stopped.
+        let deadline = Instant::now() + HEAD_WITHIN;
+        while run.call.state.holdout(Unit::Head(id)).is_some() && Instant::now() < deadline {
+            sleep(DEBOUNCE).await;
+            renew(run).await?;
+        }
+        let taken = run.call.cluster().take_snapshot(None, &[id], SnapshotOwner::Unclaimed).await?;
+        let taken = taken.ok_or_else(|| {
+            Problem::new(Code::WrongState, "the replicas of the restored disk cannot hold a snapshot")
+                .remedy("Repeat the restore with --volumes.")
+        })?;
+        let mut claim = image.claim(id, taken.id);
+        if let Command::RegisterImage(it) = &mut claim {
+            it.changes.extend(is_uefi.then_some(ImageChange::Uefi));
+        }
+        run.commit(claim).await?;
+    }
+    Ok(Command::DeleteResource(DeleteResource { key: ResourceKey { kind: Kind::Volume, id } }))
+}
+
+async fn firmware(run: &Run, schedule: ResourceId, saved: SavedVolume) -> Result<Option<Firmware>, Problem> {
+    let (_, bytes) = run.call.cluster().read_backup(schedule, saved).await?;
+    let (mut reader, mut start) = (StreamReader::new(run.counted(bytes)).take(BLOCK_BYTES), Vec::new());
+    reader.read_to_end(&mut start).await.map_err(unreadable)?;
+    Ok(restores(&run.call)?.detect_firmware(&start))
+}
+
+struct NewVolume {
+    id: ResourceId,
+    name: String,
+    project: ProjectId,
+}
+
+async fn into_new_volume(
+    run: &mut Run,
+    schedule: ResourceId,
+    saved: SavedVolume,
+    new: NewVolume,
+) -> Result<(), Problem> {
+    let NewVolume { id, name, project } = new;
+    if !has_created(run, Unit::Replica(id).subject()) {
         let create = v1::VolumeCreate {
-            name: work.name.to_string(),
-            project: work.project.map(|it| it.to_string()),
+            id: Some(id.to_string()),
+            name,
+            project: Some(project.to_string()),
             size_mib: Some(saved.size_bytes.div_ceil(1 << 20)),
             ..v1::VolumeCreate::default()
         };
@@ -44,12 +125,16 @@ pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Valu
         client.create_resource::<v1::Volume>(&create).await.map_err(scp_workflow::Error::from)?;
         renew(run).await?;
     }
-    let (id, cluster) = (run.call.made(created_volume(run))?, run.call.server.shared.cluster.clone());
+    // A client chooses the id, and the creation of an equal volume that exists would count as a repeat.
+    if !has_created(run, Unit::Replica(id).subject()) {
+        return Err(Rejection::IdTaken { subject: Unit::Replica(id).subject() }.into());
+    }
+    let cluster = run.call.server.shared.cluster.clone();
     let (source, mut size) = (saved.id, VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 });
     let read = move |cursor: u64| {
         let (cluster, saved) = (cluster.clone(), saved.clone());
         let open = async move {
-            let read = cluster.read_backup(reference.schedule, saved).await;
+            let read = cluster.read_backup(schedule, saved).await;
             read.map(|(length, bytes)| without_zeros(bytes, cursor, length)).map_err(io::Error::other)
         };
         io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
@@ -66,8 +151,7 @@ pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Valu
             }
         }
     }
-    fill_from(run, id, source, size, &read).await?;
-    Ok(json!(v1::Reference { id: id.to_string(), name: work.name.to_string() }))
+    fill_from(run, id, source, size, &read).await
 }
 
 pub(crate) async fn from_vault(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
@@ -85,11 +169,8 @@ pub(crate) async fn from_vault(run: &mut Run, work: &Workflow) -> Result<Value, 
     Ok(Value::Null)
 }
 
-fn created_volume(run: &Run) -> Option<ResourceId> {
-    run.record()?.created.iter().find_map(|it| match it {
-        Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => Some(*id),
-        _ => None,
-    })
+fn has_created(run: &Run, subject: Subject) -> bool {
+    run.record().is_some_and(|it| it.created.contains(&subject))
 }
 
 /// The blocks of a disk that have data and end after `cursor`. Fails unless the disk has `length` bytes.

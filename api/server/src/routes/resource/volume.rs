@@ -20,6 +20,7 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable},
+    operations::restore::volume::holder_of,
     v1::{self, NewResource, Problem},
     view::{encryption, node_reference},
 };
@@ -111,7 +112,13 @@ impl Served for Volume {
 
     /// Refuses a revert that would lose data by mistake, since a revert discards the replicas first. The
     /// state machine cannot check this, because release 0.2 must apply the same command identically.
-    fn is_safe_change(&self, state: &State, resource: &Resource, after: &Self) -> Result<(), Problem> {
+    fn is_safe_change(
+        &self,
+        state: &State,
+        resource: &Resource,
+        after: &Self,
+        body: &Self::Change,
+    ) -> Result<(), Problem> {
         let image = after.image.filter(|_| after.is_reverted_from(self));
         let Some(image) = image.and_then(|id| state.compute.images.get(&id)) else { return Ok(()) };
         if state.has_snapshot(resource.id, image.id) {
@@ -124,10 +131,15 @@ impl Served for Volume {
                 || self.image == after.image
                 || replacement.is_some_and(|(it, _)| it.id == resource.id)
         };
-        let is_foreign = state.snapshot_of(image).is_some() && self.image != after.image;
-        if image.snapshot.as_ref().map_or(is_foreign, |part| !is_own(part)) {
+        let is_foreign = self.image != after.image
+            && image.source.is_some_and(|it| {
+                ![resource.id, holder_of(image.id)].contains(&it.volume) && it.clone != Some(resource.id)
+            });
+        if !body.force && image.snapshot.as_ref().map_or(is_foreign, |part| !is_own(part)) {
             let why = format!("{name} is a snapshot of another volume than {volume}");
-            let remedy = format!("For a new volume from it: scpctl volume create {name} --from-image {name}");
+            let remedy = format!(
+                "To overwrite {volume} with it, add --force. For a new volume from it: scpctl volume create {name} --from-image {name}"
+            );
             return Err(Problem::invalid_field("image", why).remedy(remedy));
         }
         if !state.is_image_reachable(image) {

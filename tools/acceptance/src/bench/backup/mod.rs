@@ -2,7 +2,8 @@
 //!
 //! The city has one server, an encrypted volume with one replica, and no limit on background work. Both sides write to a folder on
 //! the same disk, and start without their data in the page cache. The city's times are those of whole runs, which also save the
-//! project and the state; `unchanged_s` is that fixed cost. The restored volume is compared.
+//! project and the state; `unchanged_s` is that fixed cost. The restored volume is compared. The `cpu_` figures
+//! are the processor time of all of the server's processes, which other work on the machine distorts less.
 //!
 //! `SCP_BENCH_BACKUP_MIB` lists the sizes, for example `256,1024`. A size needs three times as much free space.
 

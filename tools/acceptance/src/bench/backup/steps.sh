@@ -6,14 +6,29 @@ PATIENCE_S=300
 
 note() { echo "{\"$1\": $2}" >>raw; }
 
+# Each process of the server, with its processor seconds and the bytes that it has read from disk. Both include its ended children.
+usage() {
+    local pid stat io
+    for pid in $(pgrep --ns $$ --nslist net); do
+        { read -r stat <"/proc/$pid/stat" && mapfile -t io <"/proc/$pid/io"; } 2>/dev/null || continue
+        set -- ${stat##*)}
+        echo "$pid $((${12} + ${13} + ${14} + ${15}))e-2 ${io[4]#* }"
+    done
+}
+# used COLUMN: since the file `usage` was written.
+used() { usage | awk -v at="$1" 'NR == FNR { before[$1] = $at; next } { sum += $at - before[$1] } END { printf "%.2f", sum }' usage -; }
+
 # timed NAME COMMAND…: until its writes are durable.
 timed() {
     sync
     find . /var/lib/scp/volumes -type f -size +1M -exec dd if={} iflag=nocache count=0 status=none \; 2>/dev/null || true
+    usage >usage
     local start=${EPOCHREALTIME/[.,]/}
     "${@:2}"
     sync
     note "$1" "$((${EPOCHREALTIME/[.,]/} - start))e-6"
+    note "cpu_$1" "$(used 2)"
+    note "$1_read" "$(used 3)"
 }
 
 plain_restic() { RESTIC_PASSWORD=plain restic --quiet --repo plain/repository --cache-dir plain/cache "$@"; }
@@ -30,14 +45,7 @@ measure_restic() {
     rm -r plain
 }
 
-# of_scpd FILE FIELD. `rchar` includes the children that have ended, and so all that restic has read.
-of_scpd() { awk -v field="$2:" '$1 == field { print $2 }' "/proc/$SCPD/$1"; }
-# observed NAME COMMAND…
-observed() {
-    local before && before=$(of_scpd io rchar)
-    timed "$1_s" "${@:2}"
-    note "$1_read" $(($(of_scpd io rchar) - before))
-}
+of_scpd() { awk -v field="$1:" '$1 == field { print $2 }' "/proc/$SCPD/status"; }
 
 # The new volume is due when the target resumes, so `run --wait` could add a second run.
 first_backup() {
@@ -45,11 +53,11 @@ first_backup() {
     local end=$((SECONDS + PATIENCE_S + MIB))
     until json backup target show nas >target && grep -q '"pending": 0' target; do
         ((SECONDS < end)) && grep -q '"failed": 0' target || { cat target && return 1; }
-        sleep 0.25
+        sleep 0.5
     done
 }
 
-measure_city() {
+measure_both() {
     SCPD=$(pgrep --oldest --ns $$ --nslist net -x scpd)
     scpctl settings set --background-rate 100000
     mkdir nas
@@ -60,18 +68,21 @@ measure_city() {
     # A new object is due after three minutes.
     local due=$((SECONDS + 182))
     in_volume write data "$MIB"
+    measure_restic
     ((SECONDS >= due)) || sleep $((due - SECONDS))
     echo 5 >"/proc/$SCPD/clear_refs"
-    note rss_kib "$(of_scpd status VmRSS)"
-    observed first first_backup
+    note rss_kib "$(of_scpd VmRSS)"
+    note code_kib "$(of_scpd RssFile)"
+    timed first_s first_backup
     settle
-    observed unchanged scpctl backup target run nas --wait
+    timed unchanged_s scpctl backup target run nas --wait
     in_volume change data "$MIB"
     settle
-    observed changed scpctl backup target run nas --wait
+    timed changed_s scpctl backup target run nas --wait
     settle
     timed restore_s scpctl restore volume data --as restored
-    note peak_kib "$(of_scpd status VmHWM)"
+    note peak_kib "$(of_scpd VmHWM)"
+    note later_code_kib "$(of_scpd RssFile)"
     [ "$(in_volume compare restored "$MIB")" = true ]
     timed snapshot_s scpctl volume snapshot data instant
 }
@@ -91,21 +102,21 @@ report() {
         | def measure($name; $value; $unit): {name: "\($name)_\($mib)mib", value: (($value * 1000 | round) / 1000), unit: $unit};
           def at_least($goal): . + {goal: $goal, met: (.value >= $goal)};
           def at_most($goal): . + {goal: $goal, met: (.value <= $goal)};
-        if .first_read < $mib * 1048576 then error("the count of bytes read misses the first backup") else . end
+        if .first_s_read < $mib * 1048576 then error("the count of bytes read misses the first backup") else . end
         | (measure("first_backup"; .first_s_restic / .first_s; "times restic") | at_least(0.8)),
           (measure("changed_backup"; .changed_s_restic / .changed_s; "times restic") | at_least(10)),
           (measure("restore"; .restore_s_restic / .restore_s; "times restic") | at_least(0.8)),
-          (measure("changed_read"; .changed_read / $mib / 1048576 * 100; "%") | at_most(3)),
+          (measure("changed_read"; .changed_s_read / $mib / 1048576 * 100; "%") | at_most(3)),
           (measure("snapshot"; .snapshot_s; "s") | at_most(1)),
           (measure("scpd_growth"; (.peak_kib - .rss_kib) / 1024; "MiB") | at_most(64)),
+          measure("scpd_growth_by_code"; (.later_code_kib - .code_kib) / 1024; "MiB"),
           (to_entries[] | select(.key | test("_s(_restic)?$")) | measure(.key; .value; "s"))' raw
 }
 
 measure() {
     MIB=$1
     (($(df --output=avail -m . | tail -n 1) > 3 * MIB + 2048)) || { echo "$PWD needs $((3 * MIB + 2048)) MiB of free space" >&2 && return 1; }
-    measure_restic >&2
-    measure_city >&2
+    measure_both >&2
     report
 }
 

@@ -11,7 +11,7 @@ use axum::{extract::Path, http::StatusCode};
 use scp_model::{
     Command, Digest, ImageId, Kind, Name, ResourceId, ResourceKey, Subject, Timestamp, Unit,
     app::{App, Template},
-    command::{ChangeResource, CreateResource, DeleteResource},
+    command::{CancelTask, ChangeResource, CreateResource, DeleteResource},
     database::{Database, Encryption, Restore},
     operation::{OperationUpdate, Workflow},
     resource::Spec,
@@ -244,8 +244,17 @@ impl Plan {
                     .flat_map(|node| state.evictions_on(node.id))
                     .any(|it| matches!(it.unit, Unit::Instance(key) if key.app == app))
         };
-        wait(run, WAIT_S, &has_stopped, refused(name, "is stopped, but still has an instance or a task"))
-            .await?;
+        // Tasks and shells outlast a stop, and would keep the share in use.
+        let task_of = move |state: &State| {
+            state.app(app)?.status.tasks.iter().find(|(_, it)| !it.has_ended()).map(|(number, _)| *number)
+        };
+        loop {
+            let overdue = refused(name, "is stopped, but still has an instance or a task");
+            wait(run, WAIT_S, &|state| has_stopped(state) || task_of(state).is_some(), overdue).await?;
+            let Some(task) = task_of(&run.call.state) else { break };
+            run.commit(Command::CancelTask(CancelTask { app, task })).await?;
+            run.say(format!("Task {task} was cancelled, because it used the files."));
+        }
         let status = run.call.made(run.call.state.storage.volumes.get(&share))?;
         if status.snapshots.iter().any(|it| it.owner == self.owner() && it.is_taken) {
             return Ok(None);
@@ -281,12 +290,18 @@ impl Plan {
         Ok(())
     }
 
-    async fn revert_files(&self, run: &mut Run, name: &Name) -> Result<(), Problem> {
+    async fn revert_files(&self, run: &mut Run, name: &Name, taken: Option<ImageId>) -> Result<(), Problem> {
         let share = self.share;
         let basis = run.call.find_resource(Kind::Volume, &share.to_string(), None)?.generation;
         let volume = *run.call.made(run.call.state.spec_of::<Volume>(share))?;
         let spec = Spec::Volume(Volume { image: Some(self.snapshot), ..volume });
-        run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await?;
+        let begun =
+            run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await;
+        // A task that has started since the snapshot causes a refusal. The files are unchanged if this attempt took it.
+        if taken.is_some() && begun.as_ref().is_err_and(|it| it.status < 500) {
+            self.abandon(run, taken).await?;
+        }
+        begun?;
         let is_reverted = move |state: &State| !state.is_reverting(share);
         wait(
             run,
@@ -328,7 +343,7 @@ pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
         let stop = plan.change(run, Power::Stopped, None)?;
         run.commit(stop).await?;
         let taken = plan.save_files(run, &work.name).await?;
-        plan.revert_files(run, &work.name).await?;
+        plan.revert_files(run, &work.name, taken).await?;
         if let Err(problem) = super::super::reverts::have_not_failed(&run.call.state, &[plan.share]) {
             return plan.abandon(run, taken).await.and(Err(problem));
         }

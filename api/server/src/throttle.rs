@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use scp_model::backoff::Backoff;
+use scp_model::{backoff::Backoff, tenancy::SecondFactor};
 use tokio::time::Instant;
 
 use super::problem::Code;
@@ -23,7 +23,6 @@ const FREE: u32 = 5;
 const WAIT_MIN: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const FORGET: Duration = Duration::from_secs(15 * 60);
-const CODE_WAIT_MAX: Duration = Duration::from_secs(3600);
 const CODE_FORGET: Duration = Duration::from_secs(24 * 3600);
 /// Lockout after failed LDAP binds. It is longer than the ten minutes after which Windows forgets failed
 /// logins by default.
@@ -98,11 +97,7 @@ impl Throttle {
     }
 
     pub(crate) fn for_codes() -> Self {
-        Self {
-            table: Mutex::default(),
-            backoff: Backoff { first: WAIT_MIN, longest: CODE_WAIT_MAX },
-            forget: CODE_FORGET,
-        }
+        Self { table: Mutex::default(), backoff: SecondFactor::DELAY, forget: CODE_FORGET }
     }
 
     /// Like [`Throttle::attempt`], but does not count an attempt.

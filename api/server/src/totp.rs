@@ -4,10 +4,10 @@
 //! # Guarantees
 //! - A code works once in the whole city: a login commits its use.
 //! - A login that cannot commit is [provisional](Standing::Provisional), so that people can still see what is wrong.
-//! - Wrong codes are throttled by user, whatever the client's address. Only a client that knows the password gets this far.
+//! - Wrong codes are throttled by user, whatever the node and the client's address. Only a client that knows the password gets this far.
 //!
 //! # Caveats
-//! Each node throttles on its own, until it restarts. Below level 4, each also remembers used codes on its own.
+//! Without a quorum, and below level 4, each node counts wrong codes and remembers used ones on its own, until it restarts.
 
 use std::{
     collections::BTreeSet,
@@ -107,6 +107,10 @@ impl Default for Codes {
     }
 }
 
+fn reset_hint(user: &User) -> String {
+    format!("use a recovery code, or have an administrator run: scpctl user totp disable {}", user.name)
+}
+
 fn used_already() -> Problem {
     Problem::new(Code::TotpRefused, "the code was used already")
         .remedy("Wait for the next code, which takes at most 30 s.")
@@ -134,45 +138,50 @@ impl Codes {
         // somebody who knew the old one.
         let key = Sha256::new().chain_update(user.id.0).chain_update(&user.password_hash).finalize();
         let (key, anywhere) = (HEXLOWER.encode(&key), Ipv4Addr::UNSPECIFIED.into());
-        self.throttle.attempt(&key, anywhere).map_err(|wait| too_many("wrong codes for this user", wait))?;
+        let allowed = match user.second_factor.delay_ms(cluster.now()) {
+            0 => self.throttle.attempt(&key, anywhere),
+            delay_ms => Err(Duration::from_millis(delay_ms)),
+        };
+        allowed.map_err(|wait| too_many("wrong codes for this user", wait))?;
         let mut used = UsedCode::Recovery(recovery_hash(code));
         if !user.second_factor.accepts(used) {
-            used = UsedCode::Step(self.new_step(cluster, user, secret, code)?);
+            used = self.new_step(cluster, user, secret, code)?;
         }
         let standing = match state.level >= Level::FOURTH {
             true => record(cluster, UseSecondFactor { user: user.id, code: used }, address).await?,
             false => Standing::Recorded,
         };
+        if used == UsedCode::Wrong {
+            let reset = reset_hint(user);
+            return Err(Problem::new(Code::TotpRefused, "the code is wrong or has expired")
+                .remedy(format!("Check the authenticator's clock. If it is lost, {reset}")));
+        }
         self.throttle.succeeded(&key, anywhere);
         Ok(standing)
     }
 
-    /// Returns the time step of a TOTP code, unless the code has been used before.
+    /// Returns the time step of a TOTP code, or that it is wrong. A code that was used before is an error.
     fn new_step(
         &self,
         cluster: &dyn Cluster,
         user: &User,
         secret: &TotpSecret,
         code: &str,
-    ) -> Result<u64, Problem> {
-        let reset = format!(
-            "use a recovery code, or have an administrator run: scpctl user totp disable {}",
-            user.name
-        );
+    ) -> Result<UsedCode, Problem> {
+        let reset = reset_hint(user);
         let secret = cluster.open_secret(secret::key_of_user(user.id), &secret.0).map_err(|error| {
             Problem::new(Code::TotpRefused, format!("the code cannot be checked: {error}"))
                 .remedy(format!("Try another server; or {reset}"))
         })?;
-        let step = step_of(&TotpSecret(secret), code, cluster.now()).ok_or_else(|| {
-            Problem::new(Code::TotpRefused, "the code is wrong or has expired")
-                .remedy(format!("Check the authenticator's clock. If it is lost, {reset}"))
-        })?;
+        let Some(step) = step_of(&TotpSecret(secret), code, cluster.now()) else {
+            return Ok(UsedCode::Wrong);
+        };
         let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         // Forget old codes. `step` is at most one ahead of the current step, so everything that is dropped
         // has expired.
         *used = used.split_off(&(step.saturating_sub(2), UserId::from_u128(0)));
         let is_new = user.second_factor.accepts(UsedCode::Step(step)) && used.insert((step, user.id));
-        is_new.then_some(step).ok_or_else(used_already)
+        is_new.then_some(UsedCode::Step(step)).ok_or_else(used_already)
     }
 }
 

@@ -82,7 +82,7 @@ async fn every_login_needs_an_unused_code_until_an_administrator_resets_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_right_password_does_not_lift_the_delay_after_wrong_codes() {
+async fn neither_the_right_password_nor_another_node_lifts_the_delay_after_wrong_codes() {
     let (city, secret) = enrolled().await;
     for _ in 0..6 {
         log_in(&city, "/v1/tokens", PASSWORD, Some("12345")).await.problem("totp_refused");
@@ -90,7 +90,9 @@ async fn the_right_password_does_not_lift_the_delay_after_wrong_codes() {
     }
     let code = code(&city, &secret);
     log_in(&city, "/v1/session", PASSWORD, Some(&code)).await.problem("too_many_logins");
+    log_in(&another_node(&city), "/v1/session", PASSWORD, Some(&code)).await.problem("too_many_logins");
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
+    city.cluster.advance_ms(1000);
     log_in(&city, "/v1/session", PASSWORD, Some(&code)).await.ok();
 }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ApiTokenId, CityId, Country, DepartmentId, Digest, JoinTokenId, KeypairId, Name, NodeId, ProjectId,
     PublicKey, SessionId, Since, Timestamp, UserId,
+    backoff::Backoff,
     command::UsedCode,
     network::egress::Allowance,
     provider::{ExternalAccount, Person, Provider},
@@ -218,15 +219,29 @@ pub struct SecondFactor {
     pub last_step: u64,
     /// Hashes of the recovery codes that are not used yet.
     pub recovery_codes: BTreeSet<Digest>,
+    /// The wrong codes since the last right one, at all nodes.
+    pub wrong_codes: u32,
+    pub last_wrong_at: Timestamp,
 }
 
 impl SecondFactor {
     pub const RECOVERY_CODES: usize = 10;
+    /// A code has only six digits, so the delay after wrong ones grows to an hour.
+    pub const DELAY: Backoff = Backoff::from_millis(1000, 3_600_000);
+    /// The number of wrong codes that starts the delay.
+    const DELAYED_FROM: u32 = 6;
+
+    /// The time until the next code is checked.
+    pub fn delay_ms(&self, now: Timestamp) -> u64 {
+        let delay = self.wrong_codes.checked_sub(Self::DELAYED_FROM).map_or(0, |it| Self::DELAY.pause_ms(it));
+        delay.saturating_sub(now.since_ms(self.last_wrong_at))
+    }
 
     pub fn accepts(&self, code: UsedCode) -> bool {
         match code {
             UsedCode::Step(step) => step > self.last_step,
             UsedCode::Recovery(hash) => self.recovery_codes.contains(&hash),
+            UsedCode::Wrong => false,
         }
     }
 }

@@ -257,6 +257,9 @@ fn protection_verb(command: &Command) -> &'static str {
         Command::RecordAccess(_) => "look at",
         Command::RecordAttempt(_) => "attempt",
         Command::ChangeLogins(it) => super::providers::verb(it),
+        Command::UseSecondFactor(it) if it.code == scp_model::command::UsedCode::Wrong => {
+            "count wrong code of"
+        }
         Command::UseSecondFactor(_) => "use second factor of",
         Command::SealSecrets(_) => "encrypt secrets of",
         Command::ReplaceAuthority(_) => "replace CA of",

@@ -36,7 +36,8 @@ impl SetTotp {
     }
 }
 
-/// Marks a login's second-factor code as used. Refused as stale if the code was used before.
+/// Marks a login's second-factor code as used. Refused as stale if the code was used before, or during the
+/// delay after wrong codes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UseSecondFactor {
     pub user: UserId,
@@ -49,4 +50,6 @@ pub enum UsedCode {
     Step(u64),
     /// The hash of a recovery code.
     Recovery(Digest),
+    /// A wrong code, which counts towards the delay of the next attempt.
+    Wrong,
 }

@@ -50,7 +50,7 @@ impl Effect for SetTotp {
         let (last_step, recovery_codes) = (self.step.max(used), self.recovery_codes.clone());
         user.totp.clone_from(&self.secret);
         user.second_factor = match self.secret.is_some() && is_recorded {
-            true => SecondFactor { enabled_at, last_step, recovery_codes },
+            true => SecondFactor { enabled_at, last_step, recovery_codes, ..SecondFactor::default() },
             false => SecondFactor::default(),
         };
         change.event(subject, None, EventKind::UserChanged);
@@ -60,16 +60,23 @@ impl Effect for SetTotp {
 
 impl Effect for UseSecondFactor {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let subject = Subject::User(self.user);
+        let (subject, now) = (Subject::User(self.user), change.now());
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
-        if user.totp.is_none() || !user.second_factor.accepts(self.code) {
+        let factor = &mut user.second_factor;
+        let is_used = self.code != UsedCode::Wrong && !factor.accepts(self.code);
+        // During the delay, right and wrong codes get the same rejection, so concurrent guesses reveal nothing.
+        if user.totp.is_none() || is_used || factor.delay_ms(now) > 0 {
             return Err(message::login_code_used().stale());
         }
+        let wrong_codes = std::mem::take(&mut factor.wrong_codes);
         match self.code {
-            UsedCode::Step(step) => user.second_factor.last_step = step,
+            UsedCode::Step(step) => factor.last_step = step,
             UsedCode::Recovery(hash) => {
-                user.second_factor.recovery_codes.remove(&hash);
+                factor.recovery_codes.remove(&hash);
                 change.event(subject, None, EventKind::RecoveryCodeUsed);
+            }
+            UsedCode::Wrong => {
+                (factor.wrong_codes, factor.last_wrong_at) = (wrong_codes.saturating_add(1), now)
             }
         }
         Ok(())

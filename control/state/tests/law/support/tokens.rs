@@ -48,7 +48,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             user: UserId::from_u128(world.number("user", line.subject(0))),
             code: match line.number("recovery") {
                 Some(number) => UsedCode::Recovery(recovery_code(number)),
-                None => UsedCode::Step(line.number("step").unwrap_or(0)),
+                None => line.number("step").map_or(UsedCode::Wrong, UsedCode::Step),
             },
         }),
         "register" | "unregister" => {

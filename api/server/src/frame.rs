@@ -34,6 +34,7 @@ pub struct RequestId(pub String);
 
 pub async fn frame(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     let started = Instant::now();
+    super::session::take_browser_key(&mut request);
     let id = request_id(request.headers());
     request.extensions_mut().insert(RequestId(id.clone()));
     let method = request.method().clone();

@@ -7,6 +7,9 @@
 //! Browsers send a cookie to every port of its host, and count all those ports as one site. `SameSite` therefore does not
 //! exclude tenants' applications on a server's address. The origin checks do, and the router removes the cookie.
 //!
+//! A TCP load balancer passes TLS through, so its members can receive the cookie. The console therefore has the token's
+//! signature masked with a *browser key* from its local storage, which other ports cannot read. The cookie alone is then useless.
+//!
 //! A logout is a command. Until that is committed, [`Logouts`] refuses the session on the node that received the logout.
 //! If the first attempt fails, the node stores the logout in a file, and resumes it after a restart.
 
@@ -20,13 +23,16 @@ use std::{
     time::Duration,
 };
 
-use axum::http::{HeaderMap, HeaderValue, header, request::Parts};
+use axum::{
+    extract::Request,
+    http::{HeaderMap, HeaderValue, Uri, header, request::Parts},
+};
 use data_encoding::BASE64URL_NOPAD;
 use scp_cluster::Consistency;
 use scp_model::{
-    Actor, Command, Proposal, RequestId, SessionId, command::EndSession, routing::SESSION_COOKIE,
+    Actor, Command, Level, Proposal, RequestId, SessionId, command::EndSession, routing::SESSION_COOKIE,
 };
-use sha2::{Digest, Sha256};
+use sha2::{Digest, Sha256, Sha512};
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
@@ -42,6 +48,9 @@ use super::{
 };
 use crate::v1::{self, Problem};
 
+const BROWSER_KEY: &str = "x-scp-browser-key";
+/// Replaces the dot before the signature in a masked token.
+const MASKED: char = '~';
 const COOKIE_ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
 /// Maximum number of logouts that wait for a quorum on one node. Each has a task.
 const PENDING_MAX: usize = 10_000;
@@ -56,6 +65,30 @@ pub(crate) fn set_cookie(token: &str) -> HeaderValue {
 
 pub(crate) fn clear_cookie() -> HeaderValue {
     format!("{SESSION_COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0").try_into().expect("it is plain text")
+}
+
+/// XORs the signature after the separator `from` with a hash of the request's browser key, which masks or unmasks it.
+fn toggle_mask(headers: &HeaderMap, token: &str, from: char, to: char) -> Option<String> {
+    let (payload, signature) = token.split_once(from)?;
+    let mask = Sha512::new().chain_update(payload).chain_update(headers.get(BROWSER_KEY)?).finalize();
+    let mut signature = BASE64URL_NOPAD.decode(signature.as_bytes()).ok()?;
+    signature.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+    Some(format!("{payload}{to}{}", BASE64URL_NOPAD.encode(&signature)))
+}
+
+/// Returns `None` if the token is masked already, the request has no browser key, or a node could not unmask it.
+pub(crate) fn masked(headers: &HeaderMap, token: &str, level: Level) -> Option<String> {
+    toggle_mask(headers, token, '.', MASKED).filter(|_| level >= Level::FOURTH)
+}
+
+/// Moves a browser key from the end of the query into its header. Event streams, WebSockets and links cannot set headers.
+pub(crate) fn take_browser_key(request: &mut Request) -> Option<()> {
+    let (target, key) = request.uri().path_and_query()?.as_str().rsplit_once("browser_key=")?;
+    let (mut uri, key) = (request.uri().clone().into_parts(), HeaderValue::from_str(key).ok()?);
+    uri.path_and_query = Some(target.strip_suffix(['?', '&'])?.parse().ok()?);
+    *request.uri_mut() = Uri::from_parts(uri).ok().filter(|it| it.path() == request.uri().path())?;
+    request.headers_mut().insert(BROWSER_KEY, key);
+    Some(())
 }
 
 /// Derives the CSRF token from the session cookie. Only a holder of the cookie can compute it, and it does
@@ -110,7 +143,8 @@ pub fn credential(parts: &Parts, cookie: &str) -> Result<Credential, Problem> {
     if !parts.method.is_safe() && !parts.headers.get(v1::CSRF_TOKEN).is_some_and(is_right) {
         return Err(cross_origin("the request lacks the session's X-CSRF-Token"));
     }
-    Ok(Credential::Access(token::parse(cookie, Purpose::Session)?))
+    let unmasked = toggle_mask(&parts.headers, cookie, MASKED, '.');
+    Ok(Credential::Access(token::parse(unmasked.as_deref().unwrap_or(cookie), Purpose::Session)?))
 }
 
 fn cross_origin(detail: &str) -> Problem {

@@ -95,6 +95,31 @@ pub fn another_node(city: &City) -> City {
 }
 
 #[tokio::test]
+async fn a_masked_cookie_is_useless_without_its_browser_key() {
+    let city = City::risen().await;
+    let login = city.ask(Method::POST, "/v1/session").json(json!({ "user": "member", "password": PASSWORD }));
+    let resumed = Browser::log_in(&city).await.ask(&city, Method::GET, "/v1/session");
+    for request in [login, resumed] {
+        let reply = request.header("x-scp-browser-key", "right").send().await;
+        let cookie = reply.headers["set-cookie"].to_str().expect("it is text").to_owned();
+        let csrf_token = reply.ok()["csrf_token"].as_str().expect("a token").to_owned();
+        let relabelled = Browser { cookie: cookie.replace('~', "."), csrf_token: String::new() };
+        let browser = Browser { cookie, csrf_token };
+        for (query, status) in [
+            ("?browser_key=right", 200),
+            ("?limit=1&browser_key=right", 200),
+            ("?browser_key=wrong", 401),
+            ("", 401),
+        ] {
+            let reply = browser.ask(&city, Method::GET, &format!("/v1/vms{query}")).send().await;
+            assert_eq!(reply.status, status, "{query}");
+        }
+        assert!(!relabelled.is_logged_in(&city).await);
+        assert_eq!(browser.log_out(&city).header("x-scp-browser-key", "right").send().await.status, 204);
+    }
+}
+
+#[tokio::test]
 async fn a_change_needs_the_sessions_own_csrf_token() {
     let city = City::risen().await;
     let (browser, other) = (Browser::log_in(&city).await, Browser::log_in(&city).await);

@@ -6,6 +6,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::IntoResponse,
 };
+use scp_cluster::Consistency;
 use scp_model::{Command, Timestamp, command::EndSession};
 
 use super::access::{authenticate, client_address};
@@ -34,10 +35,12 @@ pub(crate) async fn create_session(State(server): State<Server>, request: Reques
     // Check the origin, or another site could log the browser in to an attacker's account.
     session::check_origin(&parts)?;
     let request = body::of_stranger(Request::from_parts(parts, body));
-    let address = client_address(&request);
+    let (address, sent) = (client_address(&request), request.headers().clone());
     let Body(v1::SessionCreate { user, password, code }) = Body::from_request(request, &server).await?;
     let login = v1::TokenRequestWithCode { user, password, code, lifetime_s: None };
     let (cookie, claims) = authenticate(&server, login, address, Purpose::Session).await?;
+    let level = server.shared.cluster.read(Consistency::Stale).await?.state.level;
+    let cookie = session::masked(&sent, &cookie, level).unwrap_or(cookie);
     let headers = [
         (header::SET_COOKIE, session::set_cookie(&cookie)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
@@ -65,7 +68,12 @@ async fn of_cookie(server: &Server, parts: &mut Parts) -> Result<(Call, EndSessi
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_session(State(server): State<Server>, mut parts: Parts) -> Answer {
     let (call, end) = of_cookie(&server, &mut parts).await?;
-    call.ok(&view(session::cookie(&parts.headers).unwrap_or_default(), end.expires_at))
+    let cookie = session::cookie(&parts.headers).unwrap_or_default();
+    // An OpenID login sets an unmasked cookie, which the console's first request replaces.
+    let masked = session::masked(&parts.headers, cookie, call.state.level);
+    let mut response = call.ok(&view(masked.as_deref().unwrap_or(cookie), end.expires_at))?;
+    response.headers_mut().extend(masked.map(|it| (header::SET_COOKIE, session::set_cookie(&it))));
+    Ok(response)
 }
 
 /// Log out: every node refuses the session, and ends its streams.

@@ -62,7 +62,7 @@ pub use driver::Instances;
 pub use layout::{City, Config, Inputs, Limits, LocalShare};
 pub use roots::{RootBuild, can_build_roots};
 pub use runtime::installed::{packages, runtimes};
-pub use spool::{Mail, MailId, Spool};
+pub use spool::{Mail, MailId, MailReplica, Spool};
 
 /// Runs the program as a supervisor or a job, if its arguments say so. Both names start with `app-`. Call it before any
 /// thread is started.

@@ -1,13 +1,17 @@
 //! The files of a node's mail queue. Supervisors add mail, also while `scpd` is down; `scpd` delivers and removes it.
 //!
 //! ```text
-//!  DATA/mail/APP/MICROSECONDS-EPOCH    encrypted: the recipients as a line of JSON, then the message
-//!  RUN/mail-keys/APP                   the key, which `scpd` derives from the project's
+//!  DATA/mail/APP/MICROSECONDS-EPOCH         encrypted: the recipients as a line of JSON, then the message
+//!  DATA/mail/APP/MICROSECONDS-EPOCH@NODE    a replica of another node's mail
+//!  RUN/mail-keys/APP                        the key, which `scpd` derives from the project's
+//!  RUN/mail-keys/sync                       a socket; `scpd` closes a connection after it has replicated the new mail
 //! ```
 //! All methods block.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Seek, SeekFrom, Write},
+    os::unix::fs::OpenOptionsExt,
     path::PathBuf,
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -17,11 +21,13 @@ use scp_host::{
     keys::{Keyring, ProjectKeyBytes},
 };
 use scp_model::{
-    Digest, ResourceId,
+    Digest, NodeId, ResourceId,
     app::InstanceKey,
     keys::{KeyName, Wrapped},
     secret::CITY_KEY,
 };
+use serde::{Deserialize, Serialize};
+use tokio::net::UnixListener;
 
 use crate::{
     layout::{Config, read_json},
@@ -36,11 +42,32 @@ const FREE_BYTES_MIN: u64 = 512 << 20;
 /// A temporary file of this age was left by a crash.
 const ABANDONED_AFTER_S: u64 = 3600;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MailId {
     pub queued_at_us: u64,
     pub app: ResourceId,
     epoch: u64,
+}
+
+impl MailId {
+    fn parse(app: ResourceId, name: &str) -> Option<Self> {
+        let (time, epoch) = name.split_once('-')?;
+        Some(Self { queued_at_us: time.parse().ok()?, app, epoch: epoch.parse().ok()? })
+    }
+}
+
+/// A copy of a mail that the node `origin` delivers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MailReplica {
+    pub id: MailId,
+    pub origin: NodeId,
+}
+
+impl MailReplica {
+    fn parse(app: ResourceId, name: &str) -> Option<Self> {
+        let (id, origin) = name.split_once('@')?;
+        Some(Self { id: MailId::parse(app, id)?, origin: origin.parse().ok()? })
+    }
 }
 
 pub struct Mail {
@@ -81,14 +108,32 @@ impl Spool {
         read_json(&self.key_file(app))?.ok_or_else(missing)
     }
 
-    /// Creates an application's queue, or gives it its key again.
-    pub fn open(&self, app: ResourceId, key: Digest) -> io::Result<()> {
+    fn create(&self, app: ResourceId) -> io::Result<()> {
         make_dir(&self.data)?;
-        make_dir(&self.run)?;
-        for dir in [self.data.join("mail"), self.dir(app), self.run.join("mail-keys")] {
+        for dir in [self.data.join("mail"), self.dir(app)] {
             make_private_dir(&dir)?;
             sync_dir(dir.parent().unwrap_or(&dir))?;
         }
+        Ok(())
+    }
+
+    fn create_run_dir(&self) -> io::Result<()> {
+        make_dir(&self.run)?;
+        make_private_dir(&self.run.join("mail-keys"))
+    }
+
+    fn check_free_space(&self) -> io::Result<()> {
+        let disk = rustix::fs::statvfs(&self.data)?;
+        match disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN {
+            true => Err(io::Error::other("the server's disk is almost full")),
+            false => Ok(()),
+        }
+    }
+
+    /// Creates an application's queue, or gives it its key again.
+    pub fn open(&self, app: ResourceId, key: Digest) -> io::Result<()> {
+        self.create(app)?;
+        self.create_run_dir()?;
         replace(&self.key_file(app), &serde_json::to_vec(&key)?)
     }
 
@@ -105,14 +150,13 @@ impl Spool {
 
     /// An application's mail, oldest first. Also deletes abandoned temporary files.
     pub fn list(&self, app: ResourceId) -> io::Result<Vec<MailId>> {
-        let parse = |name: &str| {
-            let (time, epoch) = name.split_once('-')?;
-            Some(MailId { queued_at_us: time.parse().ok()?, app, epoch: epoch.parse().ok()? })
-        };
         let mut ids = Vec::new();
         for name in names(&self.dir(app))? {
-            if let Some(id) = parse(&name) {
+            if let Some(id) = MailId::parse(app, &name) {
                 ids.push(id);
+                continue;
+            }
+            if MailReplica::parse(app, &name).is_some() {
                 continue;
             }
             let file = self.dir(app).join(name);
@@ -139,10 +183,7 @@ impl Spool {
         if queued.len() >= MAILS_MAX || bytes > BYTES_MAX {
             return Err(io::Error::other("the application's mail queue is full. See why: scpctl mail queue"));
         }
-        let disk = rustix::fs::statvfs(&self.data)?;
-        if disk.f_bavail * disk.f_frsize < FREE_BYTES_MIN {
-            return Err(io::Error::other("the server's disk is almost full"));
-        }
+        self.check_free_space()?;
         LAST_US.fetch_max(now_us(), Ordering::Relaxed);
         let queued_at_us = LAST_US.fetch_add(1, Ordering::Relaxed);
         self.write(MailId { queued_at_us, app: instance.app, epoch: instance.epoch.0 }, mail)
@@ -163,7 +204,7 @@ impl Spool {
 
     /// Reads a mail. The error is `InvalidData` if the file is damaged.
     pub fn read(&self, id: MailId) -> io::Result<Mail> {
-        let stored = Wrapped(fs::read(self.file(id))?);
+        let stored = Wrapped(self.read_encrypted(id)?);
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the mail's file is damaged");
         // The city may have enabled encryption after the mail was queued.
         let ciphers = [self.key(id.app)?, Self::PUBLIC_KEY].map(|key| cipher(id.app, key));
@@ -172,6 +213,74 @@ impl Spool {
         let end = plain.iter().position(|byte| *byte == b'\n').ok_or_else(damaged)?;
         let message = plain.split_off(end + 1);
         Ok(Mail { recipients: serde_json::from_slice(&plain)?, message })
+    }
+}
+
+/// Replication. Files are copied as they are, so a locked node can hold replicas.
+impl Spool {
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.run.join("mail-keys/sync")
+    }
+
+    pub fn listen(&self) -> io::Result<UnixListener> {
+        self.create_run_dir()?;
+        ignore_missing(fs::remove_file(self.socket()))?;
+        UnixListener::bind(self.socket())
+    }
+
+    pub fn read_encrypted(&self, id: MailId) -> io::Result<Vec<u8>> {
+        fs::read(self.file(id))
+    }
+
+    fn replica_file(&self, replica: MailReplica) -> PathBuf {
+        let MailReplica { id, origin } = replica;
+        self.dir(id.app).join(format!("{}-{}@{origin}", id.queued_at_us, id.epoch))
+    }
+
+    pub fn replicas(&self) -> io::Result<Vec<MailReplica>> {
+        let mut all = Vec::new();
+        for app in self.apps()? {
+            all.extend(names(&self.dir(app))?.iter().filter_map(|name| MailReplica::parse(app, name)));
+        }
+        Ok(all)
+    }
+
+    /// Stores the next part of a file of `total` bytes. The last part replaces the replica durably.
+    pub fn store_replica(
+        &self,
+        replica: MailReplica,
+        offset: u64,
+        total: u64,
+        part: &[u8],
+    ) -> io::Result<()> {
+        let (dir, path) = (self.dir(replica.id.app), self.replica_file(replica));
+        if !dir.exists() {
+            self.create(replica.id.app)?;
+        }
+        self.check_free_space()?;
+        let temporary = path.with_extension(total.to_string());
+        let mut file =
+            fs::File::options().write(true).create(true).truncate(false).mode(0o600).open(&temporary)?;
+        if file.metadata()?.len() < offset {
+            return Err(io::Error::other("an earlier part of the mail is missing"));
+        }
+        file.seek(SeekFrom::Start(offset))?;
+        file.write_all(part)?;
+        file.sync_all()?;
+        if offset + (part.len() as u64) < total {
+            return Ok(());
+        }
+        fs::rename(temporary, path)?;
+        sync_dir(&dir)
+    }
+
+    pub fn remove_replica(&self, replica: MailReplica) -> io::Result<()> {
+        ignore_missing(fs::remove_file(self.replica_file(replica)))
+    }
+
+    /// Moves a replica into this node's own queue. If a crash undoes that, it is a replica again.
+    pub fn adopt(&self, replica: MailReplica) -> io::Result<()> {
+        ignore_missing(fs::rename(self.replica_file(replica), self.file(replica.id)))
     }
 }
 

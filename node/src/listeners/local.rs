@@ -342,7 +342,7 @@ impl IntoResponse for Failure {
             LifeError::QueuedMail(_) => (
                 StatusCode::CONFLICT,
                 "cannot_leave",
-                "Repair the delivery, and wait until `scpctl mail queue` is empty. To give the mail up, switch this \
+                "Repair the delivery, and wait until `scpctl mail queue` is empty. To rely on its replicas, switch this \
                  server off, then on another: scpctl node remove NAME --force"
                     .into(),
             ),

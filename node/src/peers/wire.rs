@@ -1,7 +1,7 @@
 //! What nodes ask each other beside Raft and gossip: typed requests on the forward lane, chunks on the bulk lane, and the
 //! purposes of byte streams. [`scp_cluster::requests`] describes the format, and has the requests that the API sends.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use scp_cluster::{
@@ -75,6 +75,10 @@ scp_cluster::requests! {
         [116] GetKeyPart { check: Digest } -> Option<scp_keys::Part>;
         /// Stores the key of a CA that is about to replace the city's.
         [119] StoreCityKey { authority: Digest, key: [u8; 32] } -> ();
+        /// Stores a part of a replica of the sender's queued mail, whose file has `total` bytes.
+        [178] StoreMail { id: scp_app::MailId, offset: u64, total: u64, part: Bytes } -> ();
+        /// Deletes the node's other replicas of the sender's mail, and returns those that remain.
+        [179] RetainMail { ids: BTreeSet<scp_app::MailId> } -> BTreeSet<scp_app::MailId>;
     }
 }
 

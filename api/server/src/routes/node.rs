@@ -142,7 +142,7 @@ pub(crate) async fn restart(
     shown(&call, node)
 }
 
-/// Refuses to remove a node with queued mail, which only that node has, and would never deliver. A node that
+/// Refuses to remove a node with queued mail, which may have no replica. A node that
 /// is down is exempt, because it may never return.
 async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&id).filter(|it| it.is_up() && knows(it, Level::FOURTH)) else {
@@ -158,8 +158,8 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
         None if call.state.app_settings().mail.is_none() => return Ok(()),
         None => (format!("{name} does not respond, and may have undelivered mail"), "Bring it back"),
     };
-    Err(Problem::new(Code::InUse, detail).reason("no other server has that mail").remedy(format!(
-        "{first}, and wait until `scpctl mail queue` is empty. To give the mail up, switch the server off, then: scpctl node remove {name} --force"
+    Err(Problem::new(Code::InUse, detail).remedy(format!(
+        "{first}, and wait until `scpctl mail queue` is empty. To rely on its replicas, switch the server off, then: scpctl node remove {name} --force"
     )))
 }
 

@@ -1,11 +1,12 @@
-//! SMTP at `localhost:25` in the sandbox. A mail is accepted when it is durable in the node's [queue](crate::Spool).
+//! SMTP at `localhost:25` in the sandbox. A mail is accepted when it is durable in the node's [queue](crate::Spool),
+//! and `scpd` has replicated it. If replication fails, the mail is still accepted: few applications repeat a refused mail.
 
 use std::{io, sync::Arc, time::Duration};
 
 use lettre::Address;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpStream,
+    net::{TcpStream, UnixStream},
     sync::Semaphore,
     task::spawn_blocking,
     time::timeout,
@@ -26,6 +27,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait for the queue, which `scpd` creates shortly after an application's first instance on the
 /// node.
 const QUEUE_WITHIN_S: u32 = 15;
+/// Long enough for `scpd` to give up on one node, and try the next.
+const REPLICATED_WITHIN: Duration = Duration::from_secs(15);
 const NO_RELAY: &str = "the city has no mail relay; an administrator sets one: \
     scpctl app settings --mail-relay smtp://mail.example.org --mail-sender noreply@example.org";
 
@@ -165,8 +168,12 @@ impl Session {
             super::next_second().await;
         }
         let mail = Mail { recipients: recipients.iter().map(Address::to_string).collect(), message: mail };
+        let socket = spool.socket();
         let added = spawn_blocking(move || spool.add(key, &mail)).await;
-        added.unwrap_or_else(|error| Err(error.into())).map_err(|error| temporary(error.to_string()))
+        added.unwrap_or_else(|error| Err(error.into())).map_err(|error| temporary(error.to_string()))?;
+        let replicated = async { UnixStream::connect(socket).await?.read_u8().await };
+        let _ = timeout(REPLICATED_WITHIN, replicated).await;
+        Ok(())
     }
 }
 

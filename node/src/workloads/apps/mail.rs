@@ -27,7 +27,7 @@ use crate::{
     services::Service,
 };
 
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// An SMTP session starts no further mail after this time, so that newly queued mail and changed settings are
 /// picked up.
 const SESSION_TIME: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ fn age(id: MailId) -> Duration {
 }
 
 /// Lists all queued mail, interleaved across applications.
-fn scan(spool: &Spool) -> io::Result<Vec<MailId>> {
+pub(super) fn scan(spool: &Spool) -> io::Result<Vec<MailId>> {
     let mut all = Vec::new();
     for app in spool.apps()? {
         all.extend(spool.list(app)?.into_iter().enumerate());
@@ -84,7 +84,7 @@ fn scan(spool: &Spool) -> io::Result<Vec<MailId>> {
 }
 
 impl Applications {
-    async fn with_spool<T: Send + 'static>(
+    pub(super) async fn with_spool<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Spool) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {

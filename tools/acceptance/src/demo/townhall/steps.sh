@@ -10,7 +10,8 @@ HOSTNAME=$(hostname)
 unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
 
 before_power_cut() { scenes configure deploy wildcard citizens webhook add_target clerk back_up queue_mail; }
-after_power_cut() { scenes deliver_mail count_connections; }
+after_power_cut() { scenes deliver_mail await_portal queue_mail; }
+after_loss() { scenes remove_server deliver_mail count_connections; }
 
 scenes() { local scene && for scene; do echo "--- $scene, after $SECONDS s" >&2 && $scene; done; }
 figure() { echo "$1 $2" | tee -a figures >&2; }
@@ -132,20 +133,27 @@ received() { find $POSTFIX/mail -path '*/new/*' -type f -exec grep -H '^Subject:
 missing() { sort letters | comm -23 - <(received); }
 has_all_letters() { [ -z "$(missing)" ]; }
 has_queued() { json mail queue | jq -e ".unreachable == [] and .total == $1"; }
+has_replicas() {
+    local server
+    for server in $(json node list | jq -r '(.items? // .)[].name'); do on "$server" find /var/lib/scp -ignore_readdir_race -maxdepth 4 -path '*/mail/*@*'; done | wc -l | grep -x "$1"
+}
 
 queue_mail() {
-    : >letters
     start_relay
     send_letters 4
     eventually has_all_letters
     eventually has_queued 0
+    eventually has_replicas 0
     stop_relay
     send_letters 12
+    has_replicas 12
     has_queued 12
-    json mail queue | jq '.mails | group_by(.node) | max_by(length)' >queue.json
-    jq -r '.[0].node' queue.json >queue-server
+    json mail queue | jq '.mails | map(select(.node != "n1")) | group_by(.node) | max_by(length)' >queue.json
+    jq -er '.[0].node' queue.json >queue-server
     figure mails_queued_at_power_cut "$(jq length queue.json)"
 }
+await_portal() { eventually eval 'scpctl app list | grep "portal.*2 of 2"' && citizens; }
+remove_server() { eventually scpctl node remove "$(<queue-server)" --force --yes; }
 deliver_mail() {
     start_relay
     eventually has_all_letters || missing >&2

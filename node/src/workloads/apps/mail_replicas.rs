@@ -1,0 +1,224 @@
+//! Keeps each queued mail on a second node, its *holder*, until the relay has it.
+//!
+//! ```text
+//!  supervisor ─ connects ─▶ a round: StoreMail ─▶ the connection closes, and the mail is accepted ─▶ RetainMail
+//! ```
+//! Only a mail's origin delivers it. The holder takes over when the origin is removed or stays down, so an origin that
+//! returns later repeats the mail. The origin chooses another holder if one is down, or the data policy forbids it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use scp_app::{MailId, MailReplica, Spool};
+use scp_host::file::found;
+use scp_model::{Level, NodeId, ResourceId};
+use scp_state::{State, feasibility::ban_of_app, level::knows};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    Applications,
+    mail::{INTERVAL, scan},
+};
+use crate::{
+    freshness,
+    proposer::Proposer,
+    services::Service,
+    wire::{self, RetainMail, StoreMail},
+};
+
+/// Small enough for a slow link to carry within the timeout.
+const PART_BYTES: usize = 1 << 20;
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node whose request has failed is avoided for this time, so that a hung disk does not delay every mail.
+const AVOIDED_FOR: Duration = Duration::from_secs(30);
+/// Older mails that a round copies beside the new ones, which a backlog would otherwise delay.
+const BACKLOG_MAX: usize = 50;
+/// Longer than a server's restart, which therefore repeats no mail.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(3600);
+
+impl Applications {
+    pub(crate) async fn store_mail(&self, origin: NodeId, request: &StoreMail) -> io::Result<()> {
+        let StoreMail { id, offset, total, part } = request.clone();
+        self.with_spool(move |spool| spool.store_replica(MailReplica { id, origin }, offset, total, &part))
+            .await
+    }
+
+    pub(crate) async fn retain_mail(
+        &self,
+        origin: NodeId,
+        request: &RetainMail,
+    ) -> io::Result<BTreeSet<MailId>> {
+        let held = self.with_spool(Spool::replicas).await?.into_iter().filter(|it| it.origin == origin);
+        let (wanted, others): (Vec<_>, Vec<_>) = held.partition(|it| request.ids.contains(&it.id));
+        self.with_spool(move |spool| others.into_iter().try_for_each(|it| spool.remove_replica(it))).await?;
+        Ok(wanted.iter().map(|it| it.id).collect())
+    }
+}
+
+/// The queued mails with their sizes. The size changes when a recipient is done.
+type Queue = BTreeMap<MailId, u64>;
+
+fn read_queue(spool: &Spool) -> io::Result<Queue> {
+    Ok(scan(spool)?.into_iter().map(|id| (id, spool.bytes(id))).collect())
+}
+
+/// A round fails if other nodes could hold a mail and none does, which `status` reports.
+pub(super) struct MailReplicas {
+    apps: Arc<Applications>,
+    proposer: Proposer,
+    fresh: watch::Receiver<Option<Instant>>,
+    listener: Option<UnixListener>,
+    /// Supervisors that wait for the next round.
+    waiting: Vec<UnixStream>,
+    /// The holder of each mail, and the size that it has.
+    holders: BTreeMap<MailId, (NodeId, u64)>,
+    /// The last `RetainMail` of each node, unless a request has followed it.
+    retained: BTreeMap<NodeId, BTreeSet<MailId>>,
+    failed_at: BTreeMap<NodeId, Instant>,
+    down_since: BTreeMap<NodeId, Instant>,
+}
+
+impl MailReplicas {
+    pub(super) fn new(
+        apps: Arc<Applications>,
+        proposer: Proposer,
+        fresh: watch::Receiver<Option<Instant>>,
+    ) -> Self {
+        let (listener, waiting, holders, retained, failed_at, down_since) = Default::default();
+        Self { apps, proposer, fresh, listener, waiting, holders, retained, failed_at, down_since }
+    }
+
+    /// The other nodes that are up, and have a mail queue.
+    fn peers(&self, state: &State) -> Vec<NodeId> {
+        let others = state.nodes_up().filter(|it| it.id != self.proposer.me() && knows(it, Level::FOURTH));
+        others.filter(|it| it.app_support != Default::default()).map(|it| it.id).collect()
+    }
+
+    async fn replicate(&mut self, state: &State, queue: &Queue) -> Result<()> {
+        let mut peers = self.peers(state);
+        self.holders.retain(|id, (node, bytes)| {
+            queue.get(id) == Some(&*bytes) && peers.contains(node) && may_hold(state, *node, id.app)
+        });
+        let zone = |node: NodeId| state.nodes.get(&node).map(|it| &it.profile.zone);
+        peers.sort_by_key(|it| (self.failed_at.contains_key(it), zone(*it) == zone(self.proposer.me())));
+        let is_due = |id: &MailId| {
+            !self.holders.contains_key(id) && peers.iter().any(|it| may_hold(state, *it, id.app))
+        };
+        let due: Vec<MailId> =
+            queue.keys().rev().copied().filter(is_due).take(self.waiting.len() + BACKLOG_MAX).collect();
+        let mut failure = None;
+        for id in due.iter().copied() {
+            while let Some(at) = peers.iter().position(|it| may_hold(state, *it, id.app)) {
+                let Err(error) = self.copy(id, peers[at]).await else { break };
+                self.failed_at.insert(peers.remove(at), Instant::now());
+                failure = Some(error.context("queued mail has no replica"));
+            }
+        }
+        failure.filter(|_| due.iter().any(|id| !self.holders.contains_key(id))).map_or(Ok(()), Err)
+    }
+
+    async fn copy(&mut self, id: MailId, node: NodeId) -> Result<()> {
+        // A mail that was delivered meanwhile has no parts.
+        let file =
+            found(self.apps.with_spool(move |spool| spool.read_encrypted(id)).await)?.unwrap_or_default();
+        let total = file.len() as u64;
+        self.retained.remove(&node);
+        for (at, part) in file.chunks(PART_BYTES).enumerate() {
+            let (offset, part) = ((at * PART_BYTES) as u64, Bytes::copy_from_slice(part));
+            wire::call(&*self.proposer.transport, node, StoreMail { id, offset, total, part }, CALL_TIMEOUT)
+                .await?;
+        }
+        self.holders.insert(id, (node, total));
+        Ok(())
+    }
+
+    /// Deletes the replicas of mail that has left the queue, or has another holder.
+    async fn prune(&mut self, state: &State, queue: &Queue) {
+        let peers = self.peers(state);
+        self.retained.retain(|node, _| peers.contains(node));
+        for node in peers {
+            let is_wanted = |id: &MailId| {
+                self.holders.get(id).is_none_or(|it| it.0 == node) && may_hold(state, node, id.app)
+            };
+            let ids: BTreeSet<MailId> = queue.keys().copied().filter(is_wanted).collect();
+            if self.retained.get(&node) == Some(&ids) || self.failed_at.contains_key(&node) {
+                continue;
+            }
+            self.retained.remove(&node);
+            let request = RetainMail { ids: ids.clone() };
+            let Ok(held) = wire::call(&*self.proposer.transport, node, request, CALL_TIMEOUT).await else {
+                self.failed_at.insert(node, Instant::now());
+                continue;
+            };
+            self.holders.retain(|id, it| it.0 != node || held.contains(id));
+            self.retained.insert(node, ids);
+        }
+    }
+
+    /// Adopts the mail of lost nodes.
+    async fn take_over(&mut self, state: &State) -> io::Result<()> {
+        let since = |node: NodeId| self.down_since.get(&node).copied().unwrap_or_else(Instant::now);
+        self.down_since =
+            state.nodes.values().filter(|it| !it.is_up()).map(|it| (it.id, since(it.id))).collect();
+        for replica in self.apps.with_spool(Spool::replicas).await? {
+            let stays_down =
+                self.down_since.get(&replica.origin).is_some_and(|at| at.elapsed() > TAKEOVER_AFTER);
+            if stays_down || !self.proposer.published.state().nodes.contains_key(&replica.origin) {
+                self.apps.with_spool(move |spool| spool.adopt(replica)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn may_hold(state: &State, node: NodeId, app: ResourceId) -> bool {
+    state.nodes.get(&node).is_some_and(|node| ban_of_app(state, app, node).is_none())
+}
+
+impl Service for MailReplicas {
+    const NAME: &str = "mail-replicas";
+
+    /// Waits for the current data policies. From then on, only a takeover needs a quorum.
+    async fn ready(&mut self) {
+        while !freshness::is_caught_up(&self.fresh) {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let state = self.proposer.published.state();
+        if self.listener.is_none() && state.app_settings().mail.is_some() {
+            self.listener = Some(self.apps.instances.spool().listen().context("cannot listen for new mail")?);
+        }
+        self.failed_at.retain(|_, at| at.elapsed() < AVOIDED_FOR);
+        let queue = self.apps.with_spool(read_queue).await.context("cannot read the queue")?;
+        let replicated = self.replicate(&state, &queue).await;
+        self.waiting.clear();
+        self.prune(&state, &queue).await;
+        if freshness::is_caught_up(&self.fresh) {
+            self.take_over(&state).await.context("cannot take over a lost server's mail")?;
+        }
+        replicated
+    }
+
+    async fn wait(&mut self) {
+        self.waiting.clear();
+        let Some(listener) = &self.listener else { return sleep(INTERVAL).await };
+        let mut patience = INTERVAL;
+        while let Ok(accepted) = timeout(patience, listener.accept()).await {
+            let Ok((stream, _)) = accepted else { return sleep(INTERVAL).await };
+            self.waiting.push(stream);
+            patience = Duration::ZERO;
+        }
+    }
+}

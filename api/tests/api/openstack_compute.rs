@@ -126,7 +126,8 @@ async fn the_requests_of_horizon_are_answered() {
         (encryption.as_str(), "/encryption_key_id", Value::Null),
         ("/image/v2/schemas/image", "/properties/disk_format/enum/0", json!("qcow2")),
         ("/image/v2/schemas/metadefs/namespace", "/name", json!("namespace")),
-        ("/image/v2/metadefs/namespaces?sort_key=namespace", "/namespaces", json!([])),
+        ("/image/v2/metadefs/namespaces?sort_key=namespace", "/namespaces/0/namespace", json!("Platform")),
+        ("/image/v2/metadefs/namespaces/Platform?resource_type=a", "/namespace", json!("Platform")),
     ] {
         assert_eq!(os.get(path).await.expect(200).pointer(pointer), Some(&expected), "{path}");
     }

@@ -43,6 +43,7 @@ glance/images/?status=active&sort_key=name&sort_dir=asc glance/images/?status=ac
 cinder/volumes/?status=available&bootable=1 cinder/volumetypes/ cinder/volumetypes/default/ cinder/tenantabsolutelimits/
 cinder/volumesnapshots/?status=available cinder/availzones/ keystone/svc-catalog/ keystone/user-session/
 glance/metadefs/namespaces/?resource_type=OS::Glance::Image settings/
+glance/metadefs/namespaces/?resource_type=OS::Nova::Server&properties_target=metadata
 """
 PANELS = "instances images key_pairs server_groups volumes snapshots networks routers security_groups floating_ips"
 # Two pages for administrators to which Horizon links for everybody, and one that needs a submitted form.
@@ -65,6 +66,7 @@ class Browser(logging.Handler):
         self.origin = f"http://127.0.0.1:{port}"
         self.session = requests.Session()
         self.path = ""
+        self.failed = 0
         self.failures: list[str] = []
         for name in ("horizon.exceptions", "django.request"):
             logging.getLogger(name).addHandler(self)
@@ -91,9 +93,10 @@ class Browser(logging.Handler):
         return response.json() if is_scripted else text
 
     def check(self, done: str) -> None:
-        if self.failures:
-            sys.exit("FAILED:\n" + "\n".join(self.failures))
-        progress(done)
+        """Continues after a failure, so that one run shows all broken pages."""
+        progress("FAILED:\n" + "\n".join(self.failures) if self.failures else done)
+        self.failed += len(self.failures)
+        self.failures.clear()
 
 
 def start() -> Browser:
@@ -184,6 +187,7 @@ def main() -> None:
     create_volume(browser)
     create_server(browser, image)
     follow_links(browser)
+    expect(browser.failed, 0, "the number of failures")
 
 
 if __name__ == "__main__":

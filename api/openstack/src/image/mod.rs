@@ -58,12 +58,28 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/schemas/metadefs/namespace", get(schemas::namespace))
         .route("/info/import", get(import_methods))
         .route("/metadefs/namespaces", get(namespaces))
+        .route("/metadefs/namespaces/Platform", get(namespace))
 }
 
-/// Returns an empty list, because no metadata definition can be created. The route exists because Horizon's
-/// forms for images and metadata request it.
+/// The only metadata definition. Horizon's forms for images and metadata fail if none applies to their resource.
+fn definition() -> Value {
+    json!({
+        "namespace": "Platform",
+        "display_name": "Platform",
+        "resource_type_associations": [
+            { "name": "OS::Glance::Image" },
+            { "name": "OS::Nova::Server", "properties_target": "metadata" },
+        ],
+        "properties": { "os_distro": { "title": "Operating system", "type": "string" } },
+    })
+}
+
 async fn namespaces(_: Os) -> Reply {
-    ok(&json!({ "namespaces": [] }))
+    ok(&json!({ "namespaces": [definition()] }))
+}
+
+async fn namespace(_: Os) -> Reply {
+    ok(&definition())
 }
 
 /// Whether the image is a copy of a volume that Cinder manages.

@@ -34,6 +34,12 @@ start_outside() {
     soon grep -q ready relay.log
 }
 
+start_outside_registry() {
+    local REGISTRY=10.77.0.11:2223
+    serve_registry >/dev/null 2>&1 &
+    soon registry_answers && publish_image node:24 '{}'
+}
+
 # An application whose build downloads a file, and records its environment.
 push_mailer() {
     mkdir -p mailer && date +%N >mailer/version

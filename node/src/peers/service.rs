@@ -458,8 +458,7 @@ fn relay(
     })
 }
 
-/// Like `relay`, but the end of the peer's input closes both directions. A task recognises only that as a
-/// hangup, so an idle task would otherwise outlive its user's session.
+/// Like `relay`, but the end of input closes both directions. Otherwise an idle task would outlive its user's session.
 fn relay_terminal(local: tokio::net::UnixStream) -> StreamHandler {
     use tokio::io::{AsyncWriteExt, copy};
     Box::new(move |duplex| {

@@ -101,7 +101,7 @@ async fn prepare(run: &Run, work: &Workflow, request: &CityUpgrade) -> Result<Ve
     for server in &servers {
         let (name, status) = (&server.node.name, server.settle(Step::Status).await?);
         match status.phase {
-            Phase::Current => {}
+            Phase::Current => server.check_recovery().boxed().await?,
             Phase::Prepared => outdated.push(server.id),
             _ => return Err(server.unprepared(&status.message)),
         }
@@ -142,6 +142,14 @@ async fn faults(client: &Client, node: &str) -> scp_client::client::Result<Vec<(
         ));
     }
     Ok(all)
+}
+
+/// The faults from before the latest installation, if that failed on this server. A successful operation keeps no checkpoints.
+fn faults_before_failure(call: &Call, node: NodeId) -> Option<String> {
+    let upgrades = call.state.operations.all().filter(|it| it.work.is_city_upgrade() && it.is_published);
+    let saved = &upgrades.max_by_key(|it| it.epoch)?.checkpoints;
+    let server: NodeId = saved.get(STAGE)?.split(' ').next()?.parse().ok()?;
+    saved.get("faults").filter(|_| server == node).cloned()
 }
 
 struct Server<'a> {
@@ -210,6 +218,17 @@ impl<'a> Server<'a> {
         refused(format!("nothing was installed: {} cannot prepare the upgrade", self.node.name))
             .because(why)
             .remedy("remove the cause, and repeat the command. Without a mirror: scpctl upgrade --offline")
+    }
+
+    /// Refuses to skip a server while the fault that failed its upgrade lasts: Debian's updates would break the next server too.
+    async fn check_recovery(&self) -> Result<()> {
+        let Some(known) = faults_before_failure(&self.run.call, self.id) else { return Ok(()) };
+        let faults = faults(self.host.client().await?, &self.node.id).await?;
+        let Some((_, why)) = faults.into_iter().find(|it| !known.contains(&it.0)) else { return Ok(()) };
+        let name = &self.node.name;
+        Err(refused(format!("nothing was installed: {name} has not recovered from its last upgrade"))
+            .because(why)
+            .remedy("repair or stop what does not work, and repeat the command. See: scpctl status"))
     }
 
     async fn upgrade(&self) -> Result<()> {

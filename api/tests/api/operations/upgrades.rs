@@ -111,6 +111,10 @@ async fn a_server_that_fails_its_check_is_rolled_back_and_stops_the_upgrade() {
     assert!(ended["error"]["reason"].to_string().contains("runs no VMs"), "{ended}");
     assert!(!may_rise(&city, 0) && may_rise(&city, ROLLBACK_MS_MAX));
 
+    city.cluster.packages().insert(second, status(Phase::Current));
+    let repeated = city.get("admin", &start(&city).await).await.ok();
+    assert!(repeated["error"]["detail"].to_string().contains("second has not recovered"), "{repeated}");
+
     city.cluster.packages().insert(second, Status { version: "3".into(), ..status(Phase::Prepared) });
     let mixed = city.get("admin", &start(&city).await).await.ok();
     assert!(mixed["error"]["detail"].to_string().contains("n1 would have scpd 2, and second 3"), "{mixed}");

@@ -156,7 +156,12 @@ async fn no_change_is_taken_from_a_city_that_passes_one_on() {
         let Ok(answer) = door.clone().oneshot(request.body(Body::from(row.body)).expect("a request")).await;
         assert_eq!(answer.status(), StatusCode::FORBIDDEN, "{}", row.line);
     }
-    assert_eq!(city.cluster.snapshot().index, before);
+    // The only new log entries are the records of these refusals.
+    let audit = city.cluster.audit.lock().expect("no panic").clone();
+    let refusals = audit
+        .iter()
+        .filter(|it| it.index > before && matches!(it.proposal.command, Command::RecordAttempt(_)));
+    assert_eq!(city.cluster.snapshot().index, before + refusals.count() as u64);
 }
 
 #[tokio::test]

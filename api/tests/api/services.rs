@@ -91,7 +91,9 @@ async fn an_application_is_down_with_its_database_or_its_router() {
 
 #[tokio::test]
 async fn a_new_release_works_only_when_every_router_serves_it() {
-    let (city, _) = shop().await;
+    let city = three().await.0.rise();
+    apps::push(&city, "member", "shop", json!({})).await.ok();
+    apps::go_live(&city);
     set_probes(&city, |it| {
         Some(if matches!(it, Target::Release { .. }) {
             Outcome::Failed("behind".into())

@@ -120,6 +120,7 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
 #[test]
 fn a_deleted_guest_shuts_down_for_the_volumes_that_remain_until_it_is_forced() {
     let mut town = town();
+    town.rise_to(Level::THIRD.0);
     town.rise_to(Level::FOURTH.0);
     let (mut agent, other) = (Agent::new(town.node("n1")), town.vm_id("other"));
     agent.observed(observed(&town, 0));
@@ -164,7 +165,7 @@ fn a_guest_that_is_rebuilt_keeps_its_old_disk_until_it_has_flushed_its_other_vol
 #[test]
 fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
     for (is_held, expected) in [(true, (VmPhase::Starting, false)), (false, (VmPhase::Crashed, true))] {
-        let town = town();
+        let mut town = town();
         let mut agent = Agent::new(town.node("n1"));
         let running = guest(&town, WEB, epoch(&town, WEB), town.state.compute.vms[&WEB].generation);
         let mut facts = observed(&town, 0);
@@ -174,13 +175,9 @@ fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
         agent.finished(about_web(&ops).expect("it starts"), Ok(vec![Fact::Vm(running.clone())]), town.now);
         agent.noticed(Fact::Vm(VmFact { run: RunState::Paused, is_held, ..running }));
         let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
-        let phase_and_is_applied = reports.iter().find_map(|report| match report {
-            Report::Vm { vm: WEB, phase, observed_generation, .. } => {
-                Some((*phase, *observed_generation > 0))
-            }
-            _ => None,
-        });
-        assert_eq!(phase_and_is_applied, Some(expected));
+        town.report("n1", reports);
+        let status = &town.vm("web").status;
+        assert_eq!((status.phase, status.observed_generation > 0), expected);
     }
 }
 

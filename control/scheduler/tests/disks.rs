@@ -233,6 +233,7 @@ fn a_replica_goes_to_a_node_with_room_outside_the_san_of_the_first() {
 #[test]
 fn a_share_leaves_a_server_that_cannot_start_it_unless_none_can() {
     let (mut town, id) = (city(&["n1", "n2"]), ResourceId::from_u128(8));
+    town.rise_to(Level::THIRD.0);
     town.rise_to(Level::FOURTH.0);
     let support = |unserved| {
         vec![Report::AppSupport(AppSupport { serves_shares: true, unserved, ..Default::default() })]

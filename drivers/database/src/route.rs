@@ -214,9 +214,20 @@ impl Route {
     }
 
     pub(crate) async fn find_in_time(&self) -> io::Result<(Leads, Box<dyn Stream>)> {
-        let is_switchover = self.read(|it| it.handing_over.is_some()).unwrap_or(false);
+        let patience = async {
+            let longest = sleep(SWITCHOVER_WAIT);
+            // The primary can stop accepting clients before this proxy has learned of the switchover.
+            let _ = timeout(WAITS_FOR, self.wait_while(|it| it.handing_over.is_none())).await;
+            match self.read(|it| it.handing_over.is_some()) {
+                Some(true) => longest.await,
+                Some(false) => {}
+                // A new proxy has no endpoints yet.
+                None => sleep(WAITS_FOR).await,
+            }
+        };
         tokio::select! {
-            found = timeout(if is_switchover { SWITCHOVER_WAIT } else { WAITS_FOR }, self.find()) => found.map_err(|_| io::Error::other("there is no primary")),
+            found = self.find() => Ok(found),
+            () = patience => Err(io::Error::other("there is no primary")),
             // Stop waiting when the member no longer follows: MariaDB 11 cannot stop a replica that waits for
             // its primary's greeting, so its promotion would be delayed as long.
             () = self.wait_while(|it| it.follows.is_some()), if matches!(self.wanted, ConnectionKind::Follow) => {
@@ -279,6 +290,37 @@ impl Leads {
             Self::ToPrimary(place, term) => endpoint.primary == Some(place) && endpoint.term == term,
             Self::ToReplica(place) => endpoint.replicas.contains(&place),
             Self::Upstream(place) => endpoint.follows == Some(place),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::NodeId;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_client_waits_longer_once_a_switchover_is_known() {
+        let (database, me) = (ResourceId::from_u128(1), NodeId(1));
+        let endpoints = |handing_over: Option<NodeAddress>| {
+            let empty = json!({ "engine": Engine::Mysql, "term": Epoch(1), "replicas": [], "doors": [] });
+            let endpoint = Endpoint { handing_over, ..from_value(empty).unwrap() };
+            Arc::new(Endpoints { databases: [(database, endpoint)].into(), ..Endpoints::default() })
+        };
+        let (sender, known) = watch::channel(endpoints(None));
+        let way = Way { run: "/nonexistent".into(), identity: "/nonexistent".into(), me, gate_port: 0 };
+        let (wanted, clients) = (ConnectionKind::Write, Clients::default());
+        let route = Route { database, wanted, way, known, clients, any_login_as: None };
+        let primary = NodeAddress { node: me, address: [127, 0, 0, 1].into() };
+        for (handing_over, expected) in [(None, WAITS_FOR), (Some(primary), SWITCHOVER_WAIT)] {
+            let start = Instant::now();
+            let (found, _) = tokio::join!(route.find_in_time(), async {
+                sleep(Duration::from_secs(1)).await;
+                sender.send_replace(endpoints(handing_over))
+            });
+            assert_eq!((found.is_ok(), start.elapsed().as_secs()), (false, expected.as_secs()));
         }
     }
 }

@@ -176,7 +176,7 @@ fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
         agent.noticed(Fact::Vm(VmFact { run: RunState::Paused, is_held, ..running }));
         let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
         town.report("n1", reports);
-        let status = &town.vm("web").status;
+        let status = &town.state.compute.vms[&WEB].status;
         assert_eq!((status.phase, status.observed_generation > 0), expected);
     }
 }

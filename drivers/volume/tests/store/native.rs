@@ -16,7 +16,7 @@ use crate::{IMAGE, PROGRAM, Server, VOLUME, eventually, order};
 
 impl Server {
     /// `$D` is the replica's directory.
-    fn shell(&self, script: &str) {
+    pub fn shell(&self, script: &str) {
         let mut shell = Command::new("sh");
         shell
             .args(["-ec", script])

@@ -171,7 +171,9 @@ fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
         let mut facts = observed(&town, 0);
         facts.remove(0);
         agent.observed(facts);
-        let ops = plan(&mut agent, &town);
+        let first = agent.plan(&town.state, Standing::CaughtUp, town.now);
+        town.report("n1", first.reports);
+        let ops = first.ops;
         agent.finished(about_web(&ops).expect("it starts"), Ok(vec![Fact::Vm(running.clone())]), town.now);
         agent.noticed(Fact::Vm(VmFact { run: RunState::Paused, is_held, ..running }));
         let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;

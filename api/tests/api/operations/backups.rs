@@ -10,7 +10,8 @@ use scp_api::cluster::{
     restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSink, VolumeSize},
 };
 use scp_model::{
-    Actor, Command, Digest, Epoch, ImageId, Kind, Report, ResourceId, ResourceKey, Subject, Timestamp, Unit,
+    Actor, Command, Digest, Epoch, ImageId, Kind, OperationId, Report, ResourceId, ResourceKey, Subject,
+    Timestamp, Unit,
     backup_target::{
         BackupTarget, CatalogEntry, RepositoryKey, RepositoryTask, SavedKind, TargetAccess, TargetLocation,
         TargetProtection, TargetReach,
@@ -21,8 +22,10 @@ use scp_model::{
     hardware::{FirmwareStores, StoreContents},
     image::Firmware,
     keys::{KeyName, Wrapped, WrappedSecret},
+    operation::{ChangeOperation, OperationChange, Work, Workflow},
     resource::Spec,
     saved::{SETTINGS_FILE, SavedSettings, SavedSpec},
+    vault::{VAULT_RESTORE_KIND, VaultVolume, protocol::Record},
     volume::Contents,
 };
 
@@ -88,6 +91,32 @@ pub fn back_up_and_lose(cluster: &TestCluster, volume: &str) {
     cluster.reset(state);
 }
 
+/// Starts the restore of a lost volume from a vault. No route does that, but the node that reads the vault.
+pub fn start_vault_restore(cluster: &TestCluster, volume: &str) {
+    let state = cluster.snapshot();
+    let key = state.find_resource(Kind::Volume, Some(DEFAULT), volume).expect("it exists").key();
+    let record = Record { until: state.time, object: key.id, at: state.time, pieces: 1 };
+    let saved = VaultVolume { partner: name("braga"), record, size_bytes: 4, data_bytes: 4 };
+    let (id, subject) = (OperationId(super::kinds::ID), Subject::Resource(key));
+    let work = Work::Workflow(Workflow {
+        kind: VAULT_RESTORE_KIND.into(),
+        project: None,
+        subject,
+        name: name(volume),
+        lock: None,
+        parameters: serde_json::to_string(&saved).expect("it is plain data"),
+        files: Vec::new(),
+        wait_s: 0,
+        target: None,
+    });
+    let change = OperationChange::Start { work, runner: cluster.node };
+    cluster.must(Command::ChangeOperation(Box::new(ChangeOperation { id, subject, change })));
+}
+
+fn extents() -> Extents {
+    Box::pin(stream::iter([Ok((0, Bytes::from_static(DISK)))]))
+}
+
 /// Gives each fill a replica, ends its former heads, and lets restored databases start.
 pub async fn serve_fills(cluster: Arc<TestCluster>) {
     let (node, mut applied) = (cluster.node, cluster.applied());
@@ -140,8 +169,8 @@ impl Restores for FakeRestores {
         Ok(Arc::new(self.clone()))
     }
 
-    async fn read_vault(&self, _: &scp_model::vault::VaultVolume, _: u64) -> io::Result<Extents> {
-        Err(io::ErrorKind::NotFound.into())
+    async fn read_vault(&self, _: &VaultVolume, _: u64) -> io::Result<Extents> {
+        Ok(extents())
     }
 
     fn detect_firmware(&self, _: &[u8]) -> Option<Firmware> {
@@ -199,8 +228,7 @@ impl OpenBackup for FakeBackup {
     }
 
     fn volume(&self, _: ResourceId, _: u64) -> io::Result<(u64, Extents)> {
-        let extents: Extents = Box::pin(stream::iter([Ok((0, Bytes::from_static(DISK)))]));
-        Ok((0, extents))
+        Ok((0, extents()))
     }
 
     async fn firmware(&self, _: KeyName) -> io::Result<FirmwareStores> {

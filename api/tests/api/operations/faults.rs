@@ -196,8 +196,8 @@ impl Baseline {
             self.request.repeat(city).await;
             run.cluster.reset(city.cluster.snapshot());
             assert_eq!(run.changes_since(&self.before), self.complete, "after a repeated request");
-        } else if is_published || kind == "city_recovery" {
-            // A recovery keeps the objects that it has restored.
+        } else if is_published || matches!(kind, "city_recovery" | "vault_restore") {
+            // A lost object that has its data back keeps it.
             left.remove(UNFINISHED);
             assert!(left.is_empty() || left == self.complete, "{left:?} is a part of {:?}", self.complete);
         } else {

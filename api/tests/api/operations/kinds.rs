@@ -48,7 +48,7 @@ pub const IN_REPLICAS: [Kind; 3] = [
     ("instant volume_snapshot", "volume snapshot result", 1),
     ("instant vm_snapshot", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 16] = [
+pub const WORKFLOWS: [Kind; 17] = [
     ("push", "release", 1),
     ("app_rollback", "release 2", 1),
     ("dump_import", "data in ledger", 1),
@@ -63,6 +63,7 @@ pub const WORKFLOWS: [Kind; 16] = [
     ("backup_proof", "volume", 0),
     ("direct volume_restore", "filled volume", 1),
     ("city_recovery", "filled volume", 1),
+    ("vault_restore", "filled volume", 1),
     ("openstack_servers", "VM result", 2),
     ("openstack_copy", "volume snapshot result", 1),
 ];
@@ -265,6 +266,10 @@ impl Request {
                 super::backups::back_up_and_lose(&city.cluster, "endless");
                 to("/v1/recovery", json!({}))
             }
+            "vault_restore" => {
+                super::backups::back_up_and_lose(&city.cluster, "endless");
+                to("", Value::Null)
+            }
             "openstack_servers" => to("/compute/v2.1/servers", servers(city).await),
             "openstack_copy" => {
                 let volume = city.get("member", "/v1/volumes/data").await.ok();
@@ -299,7 +304,9 @@ impl Request {
 
     /// Starts the operation, and does not wait for it.
     pub async fn start(&self, city: &City) {
-        if self.is_openstack() {
+        if self.kind == "vault_restore" {
+            super::backups::start_vault_restore(&city.cluster, "endless");
+        } else if self.is_openstack() {
             let client = city.openstack("member").await;
             let reply = timeout(Duration::from_secs(1), client.post(&self.target, self.body.clone())).await;
             assert_eq!(reply.ok().map(|it| it.bytes), None, "the response precedes the first step");
@@ -310,7 +317,7 @@ impl Request {
 
     /// Sends the request again after its operation has succeeded.
     pub async fn repeat(&self, city: &City) {
-        if !self.is_openstack() {
+        if !self.is_openstack() && self.kind != "vault_restore" {
             let reply = timeout(Duration::from_secs(10), self.ask(city).send()).await;
             let result = reply.expect("the work is not done again").ok();
             assert!(!self.is_copy() || result["name"] == "result", "{result}");

@@ -44,7 +44,8 @@ pub const STEPS: &[TestStep] = &[
 pub const ALONE: [&str; 3] = ["verify", "tests", "lints"];
 
 /// These keep no city, and run beside the remaining steps: a city mostly waits, and two cores carry two of them.
-pub const BESIDE: [&str; 5] = ["openapi", "chaos", "interruptions", "cities", "openstack"];
+/// Both sequences should take about equally long.
+pub const BESIDE: [&str; 4] = ["openapi", "chaos", "cities", "openstack"];
 
 /// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
 pub const NIGHTLY: &[TestStep] = &[

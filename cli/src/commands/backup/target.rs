@@ -244,6 +244,7 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
     app.extend_wait(SLOW_WORK_S);
     let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
     let (mut progress, mut advanced_at) = (Progress::new(app, name.clone()), Instant::now());
+    let started_at = advanced_at;
     while target.run.requested > 0 {
         if target.run.blocked == target.run.requested && advanced_at.elapsed() >= REACHED_WITHIN {
             let errors = target.servers.iter().find_map(|it| it.error.clone());
@@ -255,7 +256,8 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
             return Err(wait::timeout(app, &format!("the backup to {name} makes no progress")).remedy(remedy));
         }
         progress.say(&activity(&target.run));
-        sleep(LOOK).await;
+        // A run with few changes takes seconds, so the first polls are frequent.
+        sleep((started_at.elapsed() / 30).clamp(LOOK / 5, LOOK)).await;
         match client.get_backup_target(&name).await.map_err(CliError::from) {
             Ok(next) if next.run == target.run => target = next,
             Ok(next) => (target, advanced_at) = (next, Instant::now()),

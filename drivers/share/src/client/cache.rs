@@ -12,7 +12,9 @@ use std::{
 use fuser::Notifier;
 use nfs3_types::nfs3::fattr3;
 use scp_host::lock;
-use tokio::time::Instant;
+use tokio::{task::spawn_blocking, time::Instant};
+
+use super::sizes::Sizes;
 
 const CACHE_TIME: Duration = Duration::from_secs(1);
 /// Minimum time since a file's last change before it is cached. A recently changed file is likely to change
@@ -21,10 +23,16 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 /// How long nothing is cached after two users have alternated.
 const SEVERAL_USERS_TIME: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
 pub struct Cache {
     pub kernel: Arc<OnceLock<Notifier>>,
     users: Mutex<Users>,
+    /// Locked during each invalidation, which would make the kernel ignore a concurrent update of the size.
+    sizes: tokio::sync::Mutex<Sizes>,
+}
+
+pub enum Stale {
+    Attributes,
+    Everything,
 }
 
 /// Tracks whether several users access the mount. Each caller sees itself as the owner, so attributes cached
@@ -42,6 +50,10 @@ pub fn version(attributes: &fattr3) -> Option<(SystemTime, u64)> {
 }
 
 impl Cache {
+    pub fn new(sizes: Sizes) -> Self {
+        Self { kernel: Arc::default(), users: Mutex::default(), sizes: sizes.into() }
+    }
+
     /// How long the kernel may use a name and attributes that this user has requested.
     pub fn time(&self, uid: u32, attributes: &fattr3) -> Duration {
         // Cache nothing for root, which only sets up sandboxes and must not count as a second user.
@@ -56,16 +68,16 @@ impl Cache {
         if is_alone && version(attributes).is_some() { CACHE_TIME } else { Duration::ZERO }
     }
 
-    pub fn drop_attributes(&self, inode: u64) {
-        // The invalidation fails if the kernel has forgotten the file.
-        let _ = self.kernel.get().map(|kernel| kernel.inval_inode(inode, -1, 0));
-    }
-
-    /// Drops the kernel's cached content of these files. The kernel waits for requests on their pages, so the
-    /// caller must hold no lock that those requests need.
-    pub async fn drop_content(&self, inodes: Vec<u64>) {
-        let Some(kernel) = self.kernel.get().filter(|_| !inodes.is_empty()).cloned() else { return };
-        let drop_all = move || inodes.into_iter().for_each(|inode| drop(kernel.inval_inode(inode, 0, 0)));
-        let _ = tokio::task::spawn_blocking(drop_all).await;
+    /// Drops what the kernel has cached of a file, and gives it the file's current size, which the caller may know. The kernel
+    /// waits for requests on the file's pages, so the caller must hold no lock that those requests need.
+    pub async fn invalidate(&self, inode: u64, stale: Stale, size: Option<u64>) {
+        let Some(kernel) = self.kernel.get().cloned() else { return };
+        let sizes = self.sizes.lock().await;
+        // An invalidation fails if the kernel has forgotten the file.
+        match stale {
+            Stale::Attributes => drop(kernel.inval_inode(inode, -1, 0)),
+            Stale::Everything => drop(spawn_blocking(move || kernel.inval_inode(inode, 0, 0)).await),
+        }
+        sizes.update(inode, size).await;
     }
 }

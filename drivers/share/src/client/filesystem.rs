@@ -13,7 +13,7 @@ use rustix::io::{Errno, Result};
 use tokio::runtime::Handle;
 
 use super::{
-    cache,
+    cache::{self, Stale},
     caller::Caller,
     detached,
     locks::{Kind, LOSSES, Lock, Range},
@@ -129,14 +129,12 @@ async fn admit(share: &Share, caller: Caller, inode: u64, flags: i32) -> Result<
     let attributes = share.revalidate(inode).await?;
     let version = cache::version(&attributes);
     let is_unchanged = version.is_some() && share.inodes().version(inode) == version;
-    if !is_unchanged {
-        // Drop the cache now: this `open` may fail or be overtaken by another, so the kernel's own
-        // invalidation would come too late.
-        share.cache.drop_content(version.map(|_| inode).into_iter().collect()).await;
-        share.inodes().set_version(inode, version);
-    }
     if !is_unchanged || share.cache.time(caller.uid, &attributes).is_zero() {
-        share.cache.drop_attributes(inode);
+        // Drop the content before a new version is recorded: this `open` may fail or be overtaken by another, so the
+        // kernel's own invalidation would come too late.
+        let stale = if is_unchanged || version.is_none() { Stale::Attributes } else { Stale::Everything };
+        share.cache.invalidate(inode, stale, Some(attributes.size)).await;
+        share.inodes().set_version(inode, version);
     }
     permit(&attributes, mask).map(|()| is_unchanged)
 }

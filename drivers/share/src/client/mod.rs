@@ -7,6 +7,7 @@ mod inodes;
 pub(crate) mod locks;
 mod nfs;
 mod operations;
+mod sizes;
 mod writes;
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, time::SystemTime};
@@ -33,7 +34,8 @@ pub struct Config {
 
 pub fn run(config: Config) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let share = operations::Share::new(nfs::Nfs::new(config.volume, config.router_socket));
+    let cache = cache::Cache::new(sizes::Sizes::start(config.daemon.mount_point.clone())?);
+    let share = operations::Share::new(nfs::Nfs::new(config.volume, config.router_socket), cache);
     let (kernel, keeper) = (share.cache.kernel.clone(), share.clone());
     runtime.spawn(async move { keeper.locks.keep().await });
     // Mount without `default_permissions`: every caller counts as the owner.

@@ -90,8 +90,8 @@ fn copy(place: &diropargs3<'_>) -> diropargs3<'static> {
 }
 
 impl Share {
-    pub fn new(nfs: Nfs) -> Arc<Self> {
-        let (nfs, cache, budget) = (Arc::new(nfs), Cache::default(), Budget::default());
+    pub fn new(nfs: Nfs, cache: Cache) -> Arc<Self> {
+        let (nfs, budget) = (Arc::new(nfs), Budget::default());
         let locks = Locks::new(nfs.clone());
         Arc::new_cyclic(|me| Self { nfs, inodes: Mutex::default(), locks, cache, budget, me: me.clone() })
     }

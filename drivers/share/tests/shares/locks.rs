@@ -94,6 +94,30 @@ with open(sys.argv[1] + "/data", "wb", buffering=0) as data:
     assert open(sys.argv[2] + "/data").read() == "guarded"
 "#;
 
+/// One node grows and shrinks a file. After each change, four threads on the other node read it at once, under a lock or
+/// after opening it.
+const RESIZE: &str = r#"
+import concurrent.futures, fcntl, os, sys
+here, there = (dir + "/file" for dir in sys.argv[1:])
+open(there, "w").close()
+def read(kept):
+    if kept is None:
+        with open(here, "rb", buffering=0) as file:
+            return file.read(1 << 16)
+    fcntl.flock(kept, fcntl.LOCK_SH)
+    content = os.pread(kept, 1 << 16, 0)
+    fcntl.flock(kept, fcntl.LOCK_UN)
+    return content
+kept = [os.open(here, os.O_RDONLY) for _ in range(4)]
+with concurrent.futures.ThreadPoolExecutor(4) as pool:
+    for turn in range(90):
+        content = b"%02d" % turn * [100, 5000][turn % 2]
+        with open(there, "wb") as file:
+            file.write(content)
+        for found in list(pool.map(read, (kept + [None] * 4)[turn % 3 * 2:][:4])):
+            assert found == content, f"turn {turn}: read {len(found)} bytes of {len(content)}"
+"#;
+
 /// Locks the first byte of a file, and waits.
 const HOLD_RANGE: &str = r#"
 import fcntl, sys, time
@@ -132,6 +156,12 @@ pub fn locks_follow_the_rules_of_posix_on_two_nodes(rig: &mut Rig) {
     let server = rig.share(32);
     let dirs = [0, 1].map(|node| rig.mount(node, server.volume));
     assert!(python(RULES, &dirs).wait().unwrap().success());
+}
+
+pub fn concurrent_readers_see_the_size_that_another_node_wrote(rig: &mut Rig) {
+    let server = rig.share(32);
+    let dirs = [0, 1].map(|node| rig.mount(node, server.volume));
+    assert!(python(RESIZE, &dirs).wait().unwrap().success());
 }
 
 pub fn counters_and_sqlite_lose_nothing_on_two_nodes_through_a_takeover(rig: &mut Rig) {

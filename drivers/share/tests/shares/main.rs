@@ -50,6 +50,7 @@ const TESTS: &[Test] = tests![
     caches::small_writes_are_joined_and_a_full_share_refuses_them,
     caches::old_files_are_cached_and_open_finds_every_change,
     locks::locks_follow_the_rules_of_posix_on_two_nodes,
+    locks::concurrent_readers_see_the_size_that_another_node_wrote,
     locks::counters_and_sqlite_lose_nothing_on_two_nodes_through_a_takeover,
     locks::the_locks_of_a_silent_node_expire_and_its_late_writes_are_refused,
     iscsi::a_target_needs_its_password_and_flushes_every_write,

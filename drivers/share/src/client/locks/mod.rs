@@ -34,7 +34,7 @@ use self::{
     session::{Failure, Session},
     table::Table,
 };
-use super::{caller::Caller, detached, nfs::Nfs, operations::Share};
+use super::{cache::Stale, caller::Caller, detached, nfs::Nfs, operations::Share};
 use crate::LEASE_TIME;
 
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -172,7 +172,9 @@ impl Share {
             true => self.inodes().locked_or_written(),
             false => is_granted.then_some(lock.inode).into_iter().collect(),
         };
-        self.cache.drop_content(stale).await;
+        for inode in stale {
+            self.cache.invalidate(inode, Stale::Everything, None).await;
+        }
         // Wake the waiters, because an exclusive lock may have been downgraded to a shared one.
         if is_granted && kind == Kind::Shared {
             self.locks.unlocked.notify_waiters();

@@ -343,7 +343,8 @@ impl IntoResponse for Failure {
                 StatusCode::CONFLICT,
                 "cannot_leave",
                 "Repair the delivery, and wait until `scpctl mail queue` is empty. To rely on its replicas, switch this \
-                 server off, then on another: scpctl node remove NAME --force"
+                 server off, then on another: scpctl node remove NAME --force. After that removal, stop scpd here \
+                 and delete its data directory instead of leaving"
                     .into(),
             ),
             LifeError::NotRecovered { remedy, .. } => (StatusCode::CONFLICT, "not_recovered", remedy.clone()),

@@ -28,8 +28,12 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 const REFUSALS_MAX: usize = 4;
 /// The enhanced status codes (RFC 3463) of a bad recipient, and of a message that is too large.
 const FINAL_STATUSES: [&str; 8] = ["5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.1", "5.2.3", "5.3.4"];
-/// Words that mark a refusal by policy from a relay without enhanced status codes, such as Exim.
-const POLICY_WORDS: [&str; 7] = ["relay", "sender", "auth", "helo", "quota", "limit", "prohibit"];
+/// The same refusals from a relay without enhanced status codes, such as Exim. Any other wording is retried.
+#[rustfmt::skip]
+const FINAL_PHRASES: [&str; 9] = [
+    "unknown user", "user unknown", "unknown recipient", "recipient unknown", "invalid recipient", "no such",
+    "unrouteable", "message size", "too large",
+];
 const SILENT: &str = "the relay did not respond in time";
 
 /// The city's relay. On a locked node its client secret stays sealed.
@@ -62,7 +66,7 @@ impl Refusal {
         } else if status.starts_with("5.") {
             FINAL_STATUSES.contains(&status) || text.contains("recipient address rejected")
         } else {
-            !POLICY_WORDS.iter().any(|word| text.contains(word))
+            !text.contains("sender") && FINAL_PHRASES.iter().any(|phrase| text.contains(phrase))
         }
     }
 }
@@ -255,7 +259,11 @@ mod tests {
         for (code, text, is_final) in [
             ("550", "5.1.1 User unknown in relay recipient table", true),
             ("550", "Unrouteable address", true),
+            ("550", "Unrouteable address Sender verify failed", false),
             ("550", "relay not permitted", false),
+            ("550", "Delivery is not allowed to this address.", false),
+            ("552", "Too many recipients", false),
+            ("554", "Message rejected: Email address is not verified.", false),
             ("550", "5.1.0 <s@y>: Sender address rejected", false),
             ("554", "5.2.252 SendAsDenied", false),
             ("554", "5.7.1 <a@x>: Recipient address rejected: Access denied", false),

@@ -38,7 +38,8 @@ pub(super) fn listen(instance: &Arc<Instance>) -> io::Result<()> {
         let (instance, mails) = (instance.clone(), mails.clone());
         net::serve(listener, SESSIONS_MAX, move |stream| {
             let (instance, mails) = (instance.clone(), mails.clone());
-            Session { instance, mails, stream: BufReader::new(stream), recipients: Vec::new() }.run()
+            let stream = BufReader::new(stream);
+            Session { instance, mails, stream, recipients: Vec::new(), is_sendmail: false }.run()
         });
     }
     Ok(())
@@ -49,6 +50,8 @@ struct Session {
     mails: Arc<Semaphore>,
     stream: BufReader<TcpStream>,
     recipients: Vec<Address>,
+    /// The client is `sendmail.sh`, whose msmtp abandons a mail if any recipient is refused.
+    is_sendmail: bool,
 }
 
 impl Session {
@@ -58,6 +61,7 @@ impl Session {
             let line = String::from_utf8_lossy(&self.line(COMMAND_BYTES_MAX).await?).into_owned();
             let (verb, argument) = line.split_once(' ').unwrap_or((&line, ""));
             let verb = verb.to_ascii_uppercase();
+            self.is_sendmail |= line == "EHLO sendmail";
             if matches!(&*verb, "EHLO" | "HELO" | "MAIL" | "RSET") {
                 self.recipients.clear();
             }
@@ -118,6 +122,12 @@ impl Session {
             Ok(_) if self.recipients.len() >= RECIPIENTS_MAX => "452 4.5.3 too many recipients",
             Ok(address) => {
                 self.recipients.push(address);
+                "250 OK"
+            }
+            Err(_) if self.is_sendmail => {
+                self.instance
+                    .log
+                    .note(&format!("a mail to {address:?} was not sent: the address is invalid"));
                 "250 OK"
             }
             Err(_) => "553 5.1.3 this is not a mail address",

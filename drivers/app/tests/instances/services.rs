@@ -107,7 +107,9 @@ async fn accepted_mail_is_encrypted_and_outlasts_its_instance() {
 
     relay(&node, "the city's CA");
     let queued = mail_queue(&node, &app);
-    assert_eq!(app.get("/?to=a@example.org").await, "1 200");
+    assert_eq!(app.get("/?to=root").await, "0 200");
+    assert_eq!(app.get("/?to=rui.@example.org,a@example.org").await, "1 200");
+    node.logged(&app, r#"a mail to "rui.@example.org" was not sent"#).await;
     until("the certificate", async || (app.get("/").await == "1 200").then_some(())).await;
 
     let session = r"printf 'EHLO x\nAUTH LOGIN\neA==\neA==\nMAIL FROM:<>\nRCPT TO:<b@example.org>\nDATA\nhi\n.\nQUIT\n' | sendmail -bs";

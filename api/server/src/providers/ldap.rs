@@ -85,7 +85,7 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
     }
     let (connection, ldap) = LdapConnAsync::with_settings(settings, url).await.map_err(|error| {
         let advice = match error.to_string().contains("certificate") {
-            true => "Give its CA with --ca. The certificate needs the URL's host as a subject alternative name, and must not use SHA-1",
+            true => "Give its CA with --ca. The certificate needs the URL's host as a subject alternative name, and must not use SHA-1 or be a CA itself",
             false => "Check the host, the port and the firewall, and that the server has a certificate",
         };
         format!("no TLS connection to {url}: {error}. {advice}")

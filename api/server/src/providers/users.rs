@@ -3,7 +3,9 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use scp_cluster::{Cluster, Consistency};
-use scp_model::{Actor, Command, Name, Proposal, RequestId, UserId, provider::ChangeLogins, tenancy::User};
+use scp_model::{
+    Actor, Command, Name, Proposal, RequestId, Timestamp, UserId, provider::ChangeLogins, tenancy::User,
+};
 use scp_state::State;
 use tokio::time::timeout;
 use unicode_normalization::UnicodeNormalization;
@@ -105,6 +107,34 @@ pub(crate) async fn admit(
             .remedy("Ask an administrator.")
     })?;
     Ok((current, user))
+}
+
+/// Fails if new LDAP settings would exclude all users, or one with an API token. The next recheck would delete
+/// the tokens, and correcting the settings would not restore them.
+pub(crate) async fn check_exclusions(state: &State, provider: &Opened, now: Timestamp) -> Result<(), String> {
+    let refusal = |name: &Name| {
+        format!(
+            "these settings would end the sessions and API tokens of {name}. If that is intended, disable that user first"
+        )
+    };
+    let mut connection = Connection::open(provider).await?;
+    let (mut outcome, mut includes_anybody) = (Ok(()), false);
+    for (user, link) in state.users_of_provider(&provider.name) {
+        let has_token = state.api_tokens_of(user.id).next().is_some();
+        let is_relevant = user.enabled && user.has_role() && (has_token || !includes_anybody);
+        if !is_relevant {
+            continue;
+        }
+        let groups = connection.recheck(&link.subject, now).await?.map(|it| it.groups).unwrap_or_default();
+        if provider.settings.roles.iter().any(|it| groups.contains(&it.0)) {
+            (outcome, includes_anybody) = (Ok(()), true);
+        } else if has_token {
+            return Err(refusal(&user.name));
+        } else {
+            outcome = Err(refusal(&user.name));
+        }
+    }
+    outcome
 }
 
 /// On the leader, compares all LDAP users with their directories.

@@ -202,6 +202,8 @@ fn validate(it: &mut Provider, invalid: &mut Invalid) {
         "is an LDAP filter in parentheses, for LDAP only",
     );
     invalid.check(is_oidc || !it.has_second_factor, "has_second_factor", "applies only to OpenID providers");
+    let has_domain = it.roles.iter().any(|role| role.0.contains('\\'));
+    invalid.check(is_oidc || !has_domain, "map", "give the group's name without its domain");
     if is_oidc {
         let url = parsed(&it.console_url, &["https"])
             .ok_or("is needed, for example https://cloud.town.example:8443");
@@ -228,10 +230,18 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     invalid.check(has_secret, "secret", "is needed for a new URL or CA");
     invalid.finish()?;
     let name = valid(name);
+    let is_same_scope = provider.urls == before.urls
+        && provider.base == before.base
+        && provider.group_base == before.group_base
+        && provider.user_filter == before.user_filter;
     let is_only_mapping = provider == Provider { roles: provider.roles.clone(), ..before };
     if !(body.skip_test || is_only_mapping) {
         let (opened, mut steps) = (Opened::new(&call.server, &name, &provider)?, Vec::new());
-        test(&call, &opened, None, &mut steps).await.map_err(|failure| {
+        let mut tested = test(&call, &opened, None, &mut steps).await;
+        if tested.is_ok() && !is_same_scope && provider.issuer().is_none() {
+            tested = providers::users::check_exclusions(&call.state, &opened, call.cluster().now()).await;
+        }
+        tested.map_err(|failure| {
             Problem::new(Code::DirectoryUnavailable, failure)
                 .remedy("Nothing was changed. Correct the settings, or add --skip-test.")
         })?;

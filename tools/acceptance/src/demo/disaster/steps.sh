@@ -17,7 +17,7 @@ DATA_DISK=100G
 HOST=www.agueda.example
 
 before_disaster() { phases found create_services write_first_records add_target write_more_records back_up note_city undelete attack; }
-after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_large_volume back_up_again search_disks; }
+after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_large_volume back_up_again search_disks prove; }
 
 phases() { local phase && for phase; do echo "--- $phase, after $SECONDS s" >&2 && $phase; done; }
 figure() { echo "$1 $2" | tee -a figures >&2; }
@@ -277,6 +277,15 @@ search_disks() {
     { cat hits.before; search secrets n4 n5 n6 n7; search control n7; } >hits
     sed 's/^/plain text in /' hits >&2
     figure disaster_plaintext_hits "$(wc -l <hits)"
+}
+
+# The copies boot and answer beside their originals, whose records do not change.
+prove() {
+    scpctl backup prove vm web >&2
+    scpctl backup prove db ledger >&2
+    json backup list | jq -e '[.[] | select(.proven_at and .proof_duration_ms > 0) | .name] | contains(["web", "ledger"])'
+    sql 'TABLE entries' | diff <(grep ^row found) - >&2
+    guest 'cat /disk/records' | diff <(grep ^boot found) - >&2
 }
 
 "$@"

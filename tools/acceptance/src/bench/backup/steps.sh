@@ -4,7 +4,8 @@ PATIENCE_S=300
 . "$(dirname "$0")/../../demo/prelude.sh"
 . "$REPOSITORY/tools/acceptance/src/demo/disaster/volume.sh"
 
-note() { echo "{\"$1\": $2}" >>raw; }
+# A failed run shows its figures so far.
+note() { echo "{\"$1\": $2}" | tee -a raw; }
 
 # Each process of the server, with its processor seconds and the bytes that it has read from disk. Both include its ended children.
 usage() {
@@ -47,13 +48,16 @@ measure_restic() {
 
 of_scpd() { awk -v field="$1:" '$1 == field { print $2 }' "/proc/$SCPD/status"; }
 
-# The new volume is due when the target resumes, so `run --wait` could add a second run.
+# The new volume is due when the target resumes, so `run --wait` could add a second run. Frequent starts of scpctl would slow the
+# backup, so they begin only when the state, the last item, has a new snapshot.
 first_backup() {
+    local end=$((SECONDS + PATIENCE_S + MIB)) next
+    touch resumed
     scpctl backup target set nas --resume
-    local end=$((SECONDS + PATIENCE_S + MIB))
     until json backup target show nas >target && grep -q '"pending": 0' target; do
         ((SECONDS < end)) && grep -q '"failed": 0' target || { cat target && return 1; }
-        sleep 0.5
+        next=$((SECONDS + 30))
+        while sleep 0.2 && ((SECONDS < next)) && [[ ! nas/city/snapshots -nt resumed ]]; do :; done
     done
 }
 
@@ -65,11 +69,12 @@ measure_both() {
     settle
     scpctl backup target set nas --pause
     scpctl volume create data --size "${MIB}MiB" --replicas 1
-    # A new object is due after three minutes.
-    local due=$((SECONDS + 182))
+    # The new volume is due at the next scheduled run.
+    local due=$((EPOCHSECONDS / 60 * 60 + 60))
     in_volume write data "$MIB"
     measure_restic
-    ((SECONDS >= due)) || sleep $((due - SECONDS))
+    while ((EPOCHSECONDS <= due)); do sleep 1; done
+    TZ=UTC scpctl backup target set nas --at "$(date -ud "@$due" +%H:%M)"
     echo 5 >"/proc/$SCPD/clear_refs"
     note rss_kib "$(of_scpd VmRSS)"
     note code_kib "$(of_scpd RssFile)"
@@ -80,6 +85,7 @@ measure_both() {
     settle
     timed changed_s scpctl backup target run nas --wait
     settle
+    note backup_peak_kib "$(of_scpd VmHWM)"
     timed restore_s scpctl restore volume data --as restored
     note peak_kib "$(of_scpd VmHWM)"
     note later_code_kib "$(of_scpd RssFile)"
@@ -109,6 +115,7 @@ report() {
           (measure("changed_read"; .changed_s_read / $mib / 1048576 * 100; "%") | at_most(3)),
           (measure("snapshot"; .snapshot_s; "s") | at_most(1)),
           (measure("scpd_growth"; (.peak_kib - .rss_kib) / 1024; "MiB") | at_most(64)),
+          measure("scpd_growth_before_restore"; (.backup_peak_kib - .rss_kib) / 1024; "MiB"),
           measure("scpd_growth_by_code"; (.later_code_kib - .code_kib) / 1024; "MiB"),
           (to_entries[] | select(.key | test("_s(_restic)?$")) | measure(.key; .value; "s"))' raw
 }

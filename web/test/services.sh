@@ -29,6 +29,9 @@ case $1 in
         ;;
     sftp)
         ln -sfn ../../../openssh openssh
+        # A package that adds a user replaces the machine's /etc/passwd, which would detach the mount on that file.
+        cp -a /etc /run/sftp-etc
+        mount --bind /run/sftp-etc /etc
         serve_sftp
         ;;
     s3)

@@ -51,6 +51,7 @@ export async function patiently(words, check) {
 
 /** The run of the backup target `nas`. */
 export async function awaitRun() {
+  await shows("backup target show nas", (it) => !it.run.blocked);
   const { run } = await patiently("backup target show nas", (it) => it.run.requested === 0);
   assert.deepEqual(run.failures, []);
 }

@@ -1,8 +1,9 @@
 // An application's files, as `scpctl app files` reaches them: by scripts in its sandbox. They must also work with BusyBox.
 import { quote } from "../forms/command";
 import { t } from "../i18n";
+import { send, trackUpload } from "./client";
 import { openPipe } from "./task";
-import type { App } from "./types";
+import type { Api, App } from "./types";
 
 export interface FileEntry {
   name: string;
@@ -93,17 +94,28 @@ export async function putFile(
   onShare: (share: number) => void,
 ) {
   const exists = fail(t("A file or directory of this name exists."));
+  const part = `.scp-upload-${crypto.randomUUID().slice(0, 8)}`;
+  const locate = `to=${argument(path)}; [ ! -L "$to" ] || to=$(readlink -f "$to") || exit; dir=$(dirname "$to"); part=$dir/${part}`;
   // Shares are the only mounts of these types. A closed terminal adds a byte to the input, so a full stop marks the end.
-  const script = `to=${argument(path)}; [ ! -L "$to" ] || to=$(readlink -f "$to") || exit
+  const script = `${locate}
 [ ! ${existing === "refuse" ? "-e" : "-d"} "$to" ] || ${exists}
 at=$to; until [ -e "$at" ]; do new=$at; at=$(dirname "$at"); done
 case $(stat -f -c %T "$at") in fuse*) ;; ext*) [ "$(stat -L -c %d "$at")" != "$(stat -c %d /tmp)" ] ;; *) false ;; esac ||
 ${fail(t("This path is on no share, so the file would be lost."))}
-owner=$(stat -L -c %u:%g "$at"); dir=$(dirname "$to"); part=$dir/.scp-upload-${crypto.randomUUID().slice(0, 8)}
+owner=$(stat -L -c %u:%g "$at")
+find "$dir/" -maxdepth 1 -type f -name '.scp-upload-????????' -mtime +0 -exec rm -f {} + 2>/dev/null
 trap 'rm -f "$part"' EXIT
 mkdir -p "$dir" && head -c ${data.size + 1} >"$part" && [ "$(tail -c +${data.size + 1} "$part")" = . ] && truncate -s ${data.size} "$part" || exit
 [ ! -e "$to" ] || chmod "$(stat -c %a "$to")" "$part" || exit
 mv -f "$part" "$to" && { [ "$(id -u)" != 0 ] || chown -Rh "$owner" "\${new:-$to}"; }`;
   const pipe = await openPipe(app, `new=; ${script}`);
-  await Promise.all([pipe.write(new Blob([data, "."]), onShare), pipe.finish()]).finally(pipe.reader.close);
+  await trackUpload(path, onShare, ({ share, stop }) => {
+    // A disconnected task is killed before its trap runs. After a closed tab, a later upload removes the partial file.
+    stop.signal.addEventListener("abort", () => {
+      pipe.reader.close();
+      const command = `${locate}; rm -f "$part"`;
+      send("POST", `/v1/apps/${app.id}/tasks`, { command } satisfies Api["AppTaskCreate"]).catch(() => undefined);
+    });
+    return Promise.all([pipe.write(new Blob([data, "."]), share.set), pipe.finish()]).finally(pipe.reader.close);
+  });
 }

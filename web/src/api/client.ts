@@ -1,7 +1,8 @@
 // Requests to the public API of the node that served the page, with the session's cookie.
 
 import { t } from "../i18n";
-import { preference, store } from "../store";
+import { preference, type Store, store } from "../store";
+import { interrupted } from "./bytes";
 import { CODED, parse } from "./coded";
 import type { Api } from "./types";
 
@@ -18,7 +19,8 @@ export function asApiError(error: unknown): ApiError {
   return new ApiError({ status: 0, code: "console", detail: error instanceof Error ? error.message : String(error) });
 }
 
-const unreachable = () => new ApiError({ status: 0, code: "unreachable", detail: t("This server does not answer.") });
+export const unreachable = () =>
+  new ApiError({ status: 0, code: "unreachable", detail: t("This server does not answer.") });
 
 type Query = Record<string, string | number | boolean | null | undefined>;
 
@@ -146,10 +148,33 @@ export function needsTab<T>(work: Promise<T>): Promise<T> {
   return work.finally(() => removeEventListener("beforeunload", ask));
 }
 
+export interface Upload {
+  name: string;
+  share: Store<number>;
+  stop: AbortController;
+}
+
+/** This tab's uploads. They outlive their forms, so the top bar shows them. */
+export const uploads = store<Upload[]>([]);
+
+/** Lists an upload while it runs. `run` has to stop sending when the user cancels it. */
+export function trackUpload<T>(name: string, onProgress: (share: number) => void, run: (it: Upload) => Promise<T>) {
+  const entry = { name, share: store(0), stop: new AbortController() };
+  entry.share.subscribe(() => onProgress(entry.share.get()));
+  const cancelled = new Promise<never>((_, reject) => {
+    entry.stop.signal.onabort = () => reject(new Error(t("The upload was cancelled.")));
+  });
+  uploads.set([...uploads.get(), entry]);
+  const unlist = () => uploads.set(uploads.get().filter((it) => it !== entry));
+  return needsTab(Promise.race([run(entry), cancelled])).finally(unlist);
+}
+
 /** Only XMLHttpRequest reports the progress of an upload in all browsers. */
-function sendBytes<T>(method: Method, path: string, id: string, bytes: Blob, onSent: (bytes: number) => void) {
+function sendBytes<T>(method: Method, path: string, id: string, file: Blob, offset: number, { share, stop }: Upload) {
   return new Promise<T>((resolve, reject) => {
+    stop.signal.throwIfAborted();
     const call = new XMLHttpRequest();
+    stop.signal.addEventListener("abort", () => call.abort());
     call.open(method, path);
     call.setRequestHeader("X-Scp-Browser-Key", browserKey.get());
     call.setRequestHeader("X-CSRF-Token", session.get()?.csrf_token ?? "");
@@ -157,11 +182,11 @@ function sendBytes<T>(method: Method, path: string, id: string, bytes: Blob, onS
     call.setRequestHeader("X-Scp-Messages", "coded");
     call.setRequestHeader("X-Scp-Upload", id);
     call.setRequestHeader("Content-Type", "application/octet-stream");
-    call.upload.onprogress = (event) => onSent(event.loaded);
+    call.upload.onprogress = (event) => share.set((offset + event.loaded) / Math.max(file.size, 1));
     call.onerror = () => reject(unreachable());
     call.onload = () =>
       call.status < 300 ? resolve(parse(call.responseText)) : reject(failure(call.status, call.responseText));
-    call.send(bytes);
+    call.send(file.slice(offset));
   });
 }
 
@@ -174,26 +199,28 @@ async function receivedBytes(id: string): Promise<number> {
     try {
       return (await get<Api["UploadStatus"]>(`/v1/uploads/${id}`)).received_bytes;
     } catch (error) {
-      if (!isCut(error)) break;
+      if (!isCut(error)) return 0;
     }
   }
-  return 0;
+  throw unreachable();
 }
 
 /** Sends a file, and resumes after a cut connection for as long as each attempt delivers more of it. */
 export function upload<T>(method: Method, path: string, file: Blob, onProgress: (share: number) => void): Promise<T> {
   const id = crypto.randomUUID();
-  const sendFrom = async (method: Method, path: string, offset: number): Promise<T> => {
-    const onSent = (bytes: number) => onProgress((offset + bytes) / Math.max(file.size, 1));
+  const sendFrom = async (method: Method, path: string, offset: number, entry: Upload): Promise<T> => {
     try {
-      return await sendBytes<T>(method, path, id, file.slice(offset), onSent);
+      return await sendBytes<T>(method, path, id, file, offset, entry);
     } catch (error) {
-      const received = isCut(error) ? await receivedBytes(id) : 0;
-      if (received <= offset) throw error;
-      return sendFrom("PATCH", `/v1/uploads/${id}?offset=${received}`, received);
+      if (!isCut(error)) throw error;
+      const received = await receivedBytes(id);
+      // After the last byte, only the response may have been lost.
+      if (received <= offset) throw entry.share.get() < 1 ? interrupted() : error;
+      return sendFrom("PATCH", `/v1/uploads/${id}?offset=${received}`, received, entry);
     }
   };
-  return needsTab(sendFrom(method, path, 0));
+  const name = file instanceof File ? file.name : t("Disk");
+  return trackUpload(name, onProgress, (entry) => sendFrom(method, path, 0, entry));
 }
 
 export function saveFile(name: string, content: string | Blob): void {

@@ -12,7 +12,7 @@ const STATUS_SETTLE_MS = 2000;
 /** For what changes without an event, such as load and lag. */
 const POLL_MS = 5000;
 /** A node that has lost its power closes no connection. */
-const SILENCE_MS = 10_000;
+export const SILENCE_MS = 10_000;
 
 const revision = store(0);
 /** As `revision`, but slower and never paused: the page has to notice a server that stops answering during a deletion. */
@@ -49,6 +49,11 @@ export interface CityState {
 }
 
 export const city = store<CityState | undefined>(undefined);
+
+export const hasOneServer = () => city.get()?.status.nodes_total === 1;
+
+/** How many of the wanted replicas the city has servers for. The status warns only below that number. */
+export const attainable = (wanted: number) => Math.min(wanted, city.get()?.status.nodes_total ?? wanted);
 
 export async function loadStatus(): Promise<void> {
   try {

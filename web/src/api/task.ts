@@ -84,7 +84,7 @@ export async function openPipe(app: App, script: string) {
         for (let sent = 0; sent < block.byteLength && isOpen(); sent += SEND_BYTES)
           socket.send(block.slice(sent, sent + SEND_BYTES));
         reader.activeAt = Date.now();
-        onShare?.(at / data.size);
+        onShare?.((at + block.byteLength) / data.size);
       }
     },
     /** Returns the output when the task has succeeded, and so has synced its files. */

@@ -177,7 +177,9 @@ function Select({ name, field, values, onValue, shared }: Props & { shared: Shar
           </option>
         ))}
       </select>
-      {isSettled && choices.length === 0 && <p class="field-error">{source?.empty}</p>}
+      {isSettled && choices.length === 0 && (
+        <p class="field-error">{source?.empty ?? t("There is nothing to choose yet. Create it first.")}</p>
+      )}
     </>
   );
 }

@@ -9,6 +9,8 @@ import type { Context } from "./model";
 const uploaded = new WeakMap<File, string>();
 /** The form shows only the last notes while it waits, so that its buttons stay in view. */
 const RECENT_NOTES = 3;
+/** Notes that only announce a step, and are outdated in a result. */
+const STEP = /^(Checking \S+|Importing the dump into .*|Restoring \S+ \S+ as of \S+)\.$/;
 
 export const paragraphs = (texts: string[]) =>
   texts.map((text) => (
@@ -42,7 +44,7 @@ export async function operate<T = Api["Operation"]>(path: string, body: unknown,
     if (file && asApiError(error).problem.status === 404) uploaded.delete(file);
     throw error;
   });
-  return { response, notes };
+  return { response, notes: notes.filter((note) => !STEP.test(note)) };
 }
 
 export const report = (sentence: string, notes: string[]) => (

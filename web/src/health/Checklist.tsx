@@ -44,6 +44,7 @@ function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFac
   const link = (label: string, ...route: string[]) => ({ label, href: href(...route) });
   const isOnOwnDisk = (name: string) =>
     status.warnings.some((it) => it.code === "backup_target_own_disk" && it.messages?.[0]?.parameters.target === name);
+  const isUndelivered = status.warnings.some((it) => it.code === "alert_undelivered");
   return [
     [
       status.nodes_total >= 3,
@@ -65,9 +66,11 @@ function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFac
       link(t("Set up backups"), "backups"),
     ],
     [
-      !!status.has_alert_address,
+      !!status.has_alert_address && !isUndelivered,
       t("Alert address"),
-      t("No alert address is set, so nobody is notified of a failure."),
+      isUndelivered
+        ? t("Alerts do not reach an address.")
+        : t("No alert address is set, so nobody is notified of a failure."),
       link(t("Set up alerts"), "settings", "alerts"),
     ],
     [

@@ -30,20 +30,22 @@ export function bytes(count: number): string {
 
 export const mib = (count: number) => bytes(count * 2 ** 20);
 
-function inLargestUnit(seconds: number): [number, "day" | "hour" | "minute" | "second"] {
+/** The largest unit of which there are at least `least`. Days start at two: "yesterday" would claim a date. */
+function inLargestUnit(seconds: number, least: number): [number, "day" | "hour" | "minute" | "second"] {
   const size = Math.abs(seconds);
   if (size >= 172_800) return [Math.round(seconds / 86_400), "day"];
-  if (size >= 7200) return [Math.round(seconds / 3600), "hour"];
-  return size >= 120 ? [Math.round(seconds / 60), "minute"] : [Math.round(seconds), "second"];
+  if (size >= least * 3600) return [Math.round(seconds / 3600), "hour"];
+  return size >= least * 60 ? [Math.round(seconds / 60), "minute"] : [Math.round(seconds), "second"];
 }
 
 export function duration(seconds: number): string {
-  const [value, unit] = inLargestUnit(seconds);
+  const [value, unit] = inLargestUnit(seconds, 2);
   return value.toLocaleString(locale(), { style: "unit", unit, unitDisplay: "short" });
 }
 
 export function relative(time: string | number): string {
-  const [value, unit] = inLargestUnit((new Date(time).getTime() - Date.now()) / 1000);
+  const seconds = (new Date(time).getTime() - Date.now()) / 1000;
+  const [value, unit] = inLargestUnit(seconds, 1);
   return new Intl.RelativeTimeFormat(locale(), { style: "short", numeric: "auto" }).format(value, unit);
 }
 

@@ -26,6 +26,7 @@ const PHASES: Record<Tone, Record<string, Label>> = {
     bound: "Starting",
     deploying: "Deploying",
     backing_up: "Backing up",
+    changing: "Applying changes",
     upgrading: "Upgrading",
     building: "Building",
     preparing: "Preparing",

@@ -43,17 +43,18 @@ function ServiceCounts({ services }: { services: Api["Services"] }) {
 
 function Health({ status, incidents }: { status: Api["Status"]; incidents: Incident[] }) {
   const { services, notes = [], without_outside_backup: count } = status;
-  const { text, tone } = city.get()?.answers
+  const answers = city.get()?.answers;
+  const { text, tone } = answers
     ? verdict(status)
     : { text: t("The present state of the services is unknown."), tone: "warn" };
   const unexplained = services?.problems.filter((it) => !incidents.some(({ problems }) => problems.includes(it)));
   return (
     <div class={`hero card stack ${tone}`}>
       <p class="sentence">{text}</p>
-      {services && <ServiceCounts services={services} />}
+      {answers && services && <ServiceCounts services={services} />}
       {!!unexplained?.length && <Problems of={unexplained} />}
       <p class="muted">
-        {serverSentence(status)}{" "}
+        {answers && serverSentence(status)}{" "}
         {!!count && t("Volumes and databases without a backup outside the servers: {count}.", { count })}
       </p>
       {notes.length > 0 && (

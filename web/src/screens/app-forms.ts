@@ -73,13 +73,13 @@ export function appActions(app: App) {
     ? t("Visitors wait while it restarts.")
     : t("New instances start before the old ones stop.");
   return [
+    isStopped && simple(app, t("Start"), "start", { running: true }),
     { label: t("Deploy a new release"), href: href("apps", "deploy", app.id) },
     scale(app),
     restrict(app),
     !isStopped && simple(app, t("Restart"), "restart", { restart: true }, restart),
-    isStopped
-      ? simple(app, t("Start"), "start", { running: true })
-      : simple(app, t("Stop"), "stop", { running: false }, t("Visitors get an error page until you start it again.")),
+    !isStopped &&
+      simple(app, t("Stop"), "stop", { running: false }, t("Visitors get an error page until you start it again.")),
     ...lifecycle(
       APPS,
       app,

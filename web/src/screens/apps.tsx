@@ -149,6 +149,7 @@ function Routes({ item }: { item: App }) {
         rows={item.routes}
         columns={[
           [t("Address"), (route) => <WebLink url={`https://${route.replace(/^[^/]*/, `$&${port}`)}`} />],
+          [t("Who may open it"), () => accessOf(item.staff_only)],
           [t("Has to resolve to"), () => <Codes of={item.router_addresses} />],
           may.change(item) && [
             "",

@@ -117,6 +117,11 @@ export function Dumps({ item }: { item: Database }) {
                 (it) => (
                   <>
                     <Phase of={it.phase} /> <Said text={it.error?.detail} />
+                    {it.error?.reason && (
+                      <p class="hint breaks">
+                        <Said text={it.error.reason} />
+                      </p>
+                    )}
                   </>
                 ),
               ],

@@ -1,6 +1,7 @@
 // What can be done with a database.
 import { may } from "../api/access";
 import { send } from "../api/client";
+import { hasOneServer } from "../api/live";
 import type { Api, Database } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
 import { lifecycle, type Place, pathOf, showSecret } from "../forms/common";
@@ -78,10 +79,18 @@ const sizeBody = (it: Sizes) => ({
   members: Number(it.members),
 });
 
+/** As in a push. On a single server, commits would otherwise wait for a replica for ever. */
+const degrades = (it: Sizes) => hasOneServer() && Number(it.members) > 1;
+
 export const createDatabase = () =>
   may.write() &&
   action(t("Create a database"), () => ({
     title: t("Create a database"),
+    intro:
+      hasOneServer() &&
+      t(
+        "The city has one server. This database gets its replicas when others join, and also accepts writes without them.",
+      ),
     fields: {
       name: nameField(),
       project: projectField(),
@@ -100,6 +109,7 @@ export const createDatabase = () =>
       "--engine",
       it.engine,
       sizeOptions(it),
+      degrades(it) && "--degrade",
       option("--locale", it.locale),
       inProject(it.project),
     ],
@@ -108,6 +118,7 @@ export const createDatabase = () =>
         name: it.name,
         project: it.project,
         engine: it.engine,
+        durability: degrades(it) ? "degrading" : undefined,
         locale: it.locale || undefined,
         ...sizeBody(it),
       }),

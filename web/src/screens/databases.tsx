@@ -2,6 +2,7 @@
 import { useState } from "preact/hooks";
 import { may } from "../api/access";
 import { useGet } from "../api/hooks";
+import { attainable } from "../api/live";
 import type { Api, Database } from "../api/types";
 import { commandLine, on } from "../forms/command";
 import { t } from "../i18n";
@@ -35,8 +36,11 @@ const working = (it: Database) =>
 
 function databasePhase(it: Database): string {
   if (it.members.length === 0) return "pending";
-  if (it.ready) return working(it) < it.wanted_members ? "degraded" : "ready";
-  return it.members.some((member) => !member.up || member.phase === "failing") ? "unavailable" : "starting";
+  if (it.ready) return working(it) < attainable(it.wanted_members) ? "degraded" : "ready";
+  if (it.members.some((member) => !member.up || member.phase === "failing" || member.write_error)) return "unavailable";
+  // A new user or setting also clears `ready`, while the database keeps serving.
+  const serves = it.members.some((member) => member.phase === "serving");
+  return serves && working(it) >= (it.durability === "replicated" ? it.wanted_members : 1) ? "changing" : "starting";
 }
 
 function Members({ item }: { item: Database }) {
@@ -207,7 +211,7 @@ export const databases = screenOf<Database>({
     [t("Saved until"), (it) => <Ago time={it.backup?.until} />],
   ],
   Notice: ({ item }) =>
-    item.obstacle || item.members.length === 0 ? (
+    (item.obstacle && !["ready", "changing"].includes(databasePhase(item))) || item.members.length === 0 ? (
       <Obstacle route="databases" id={item.id} message={item.obstacle} />
     ) : null,
   essentials: (it) => [

@@ -41,12 +41,10 @@ async function showConversion(id: string, project: string, onProgress: (share: n
 
 type About = { name: string; project: string; visibility?: string; checksum?: string };
 
-/** The browser asks before the page is left meanwhile. */
 export async function sendImage(id: string, about: About, file: Blob, onProgress: (share: number) => void) {
   const end = new AbortController();
   const report = (share: number) => end.signal.aborted || onProgress(share);
   const poll = setInterval(() => showConversion(id, about.project, report), CONVERSION_POLL_MS);
-  addEventListener("beforeunload", (event) => event.preventDefault(), { signal: end.signal });
   try {
     return await upload<Api["Image"]>("PUT", url(`/v1/images/${id}`, about), file, onProgress);
   } finally {

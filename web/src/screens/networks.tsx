@@ -312,8 +312,8 @@ export const networks = screenOf<Network>({
   owner: "project",
   create: createNetwork,
   actions: (it) => [
-    may.change(it) && !it.external_network && routing(it),
     may.change(it) && it.ports > 0 && addressPairs(it),
+    may.change(it) && !it.external_network && routing(it),
     may.change(it) && deletion(NETWORKS, it, t("The network and its address ranges are removed.")),
   ],
   columns: () => [

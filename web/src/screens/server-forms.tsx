@@ -3,7 +3,7 @@
 import { may } from "../api/access";
 import { send, url } from "../api/client";
 import { useGet } from "../api/hooks";
-import { city } from "../api/live";
+import { city, hasOneServer } from "../api/live";
 import type { Api } from "../api/types";
 import { commandLine, gibToMib, on, option, size } from "../forms/command";
 import { action, advanced, checkboxField, destructive, sizeField, thenOpen, thenShow } from "../forms/model";
@@ -96,9 +96,11 @@ function DrainPreview({ node }: { node: Node }) {
       {(it) => (
         <>
           <p>
-            {t("Everything moves to other servers. VMs that restart for this: {count}.", {
-              count: it.restarted?.length ?? 0,
-            })}
+            {hasOneServer()
+              ? t("The city has one server, so nothing can move, and nothing new starts during its maintenance.")
+              : t("Everything moves to other servers. VMs that restart for this: {count}.", {
+                  count: it.restarted?.length ?? 0,
+                })}
           </p>
           {it.restarted?.map(({ vm, why }) => (
             <p key={vm.id}>

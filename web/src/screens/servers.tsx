@@ -116,7 +116,17 @@ function Disks({ item }: { item: Node }) {
                 columns={[
                   [t("Name"), (it) => it.name],
                   [t("Size"), (it) => mib(it.size_mib)],
-                  [t("Status"), (it) => (it.in_use ? <Said text={it.in_use} /> : t("Unused"))],
+                  [
+                    t("Status"),
+                    (it) =>
+                      it.in_use ? (
+                        <p>
+                          <Said text={it.in_use} />
+                        </p>
+                      ) : (
+                        t("Unused")
+                      ),
+                  ],
                   may.operate() && ["", (it) => <ActionButton action={addDisk(item, it)} look="small" />],
                 ]}
               />

@@ -1,6 +1,7 @@
 // Volumes and shares. To the API a share is a volume.
 import { may } from "../api/access";
 import { send, url } from "../api/client";
+import { attainable } from "../api/live";
 import type { Api, Volume } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
@@ -42,9 +43,9 @@ const inSync = (volume: Volume) => volume.replicas.filter((it) => it.up && it.in
 export function volumePhase(volume: Volume): string {
   // The replicas of a new volume are placed one at a time, and have a format once their servers have created them.
   const isNew = volume.replicas.every((it) => it.up && !it.format);
-  if (isNew && inSync(volume) < volume.wanted_replicas) return "pending";
+  if (isNew && inSync(volume) < attainable(volume.wanted_replicas)) return "pending";
   if (inSync(volume) === 0) return "unavailable";
-  return inSync(volume) < volume.wanted_replicas ? "degraded" : "ready";
+  return inSync(volume) < attainable(volume.wanted_replicas) ? "degraded" : "ready";
 }
 
 function create(place: Place, label: string) {
@@ -246,7 +247,7 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
     !!it.image && [t("Image"), <Link to="images" item={it.image} />],
   ],
   Notice: ({ item }) =>
-    item.replicas.length < item.wanted_replicas ? (
+    item.replicas.length < attainable(item.wanted_replicas) ? (
       <Obstacle route={item.share ? "shares" : "volumes"} id={item.id} />
     ) : null,
   Summary,

@@ -1,7 +1,8 @@
 // The login page. It asks for a code only when the API says that the user has TOTP.
 import { useEffect, useState } from "preact/hooks";
 import { isLogoutPending, logIn, viewer } from "../api/access";
-import { type ApiError, asApiError, get, send } from "../api/client";
+import { type ApiError, asApiError, get, send, unreachable } from "../api/client";
+import { SILENCE_MS } from "../api/live";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
 import { useStore } from "../store";
@@ -82,6 +83,8 @@ export function Login() {
     const data = new FormData(event.currentTarget as HTMLFormElement);
     const field = (name: string) => String(data.get(name) ?? "");
     setBusy(true);
+    // A hung server accepts the request, and never answers.
+    const silence = setTimeout(() => setError(unreachable()), SILENCE_MS);
     try {
       await logIn({
         user: field("user").trim(),
@@ -94,6 +97,7 @@ export function Login() {
       setError(refusal);
       setBusy(false);
     }
+    clearTimeout(silence);
   };
   return (
     <main class="login">

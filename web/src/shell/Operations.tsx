@@ -1,12 +1,13 @@
 // The city's operations, in the top bar. They run on servers, so a new tab shows those that a closed tab has started.
 import { useEffect, useRef } from "preact/hooks";
 import { may } from "../api/access";
-import { ApiError, get, send } from "../api/client";
+import { ApiError, get, send, type Upload, uploads } from "../api/client";
 import { scan, useItems, useLoad } from "../api/hooks";
 import type { Api } from "../api/types";
 import { destructive } from "../forms/model";
 import { type Label, t } from "../i18n";
 import { bytes } from "../i18n/format";
+import { preference, useStore } from "../store";
 import { ActionButton, Popover } from "../ui/Actions";
 import { announce, Loaded, Problem, Said } from "../ui/notices";
 import { Ago, Icon, ManualLink } from "../ui/parts";
@@ -92,18 +93,51 @@ function Row({ it }: { it: Operation }) {
   );
 }
 
-function Panel() {
+function UploadRow({ it }: { it: Upload }) {
+  const share = useStore(it.share);
+  return (
+    <li>
+      <p class="row">
+        <strong>{it.name}</strong>
+        <span class="badge busy">{share < 1 ? t("Uploading…") : t("Working…")}</span>
+      </p>
+      <progress value={share < 1 ? share : undefined} aria-label={it.name} />
+      <p class="row">
+        <span class="hint">{t("Keep this tab open.")}</span>
+        {share < 1 && (
+          <button type="button" class="small" onClick={() => it.stop.abort()}>
+            {t("Cancel")}
+          </button>
+        )}
+      </p>
+    </li>
+  );
+}
+
+/** The ids of the failed operations at the time when the panel was last open. */
+const seenFailures = preference("seen-failures");
+
+function Panel({ failed }: { failed?: Operation[] }) {
+  useEffect(() => failed && seenFailures.set(String(failed.map((it) => it.id))), [failed]);
+  const sending = useStore(uploads);
   const newestFirst = (a: Operation, b: Operation) =>
     Date.parse(b.ended_at ?? b.started_at) - Date.parse(a.ended_at ?? a.started_at);
   const list = useLoad("operations", async () => {
     const all = (await scan<Operation>("/v1/operations", Number.POSITIVE_INFINITY, () => true)).sort(newestFirst);
     return [
       ...all.filter((it) => it.phase === "running"),
-      ...all.filter((it) => it.phase !== "running").slice(0, ENDED_SHOWN),
+      ...all.filter((it) => it.phase !== "running").filter((it, at) => at < ENDED_SHOWN || it.phase === "failed"),
     ];
   });
   return (
     <>
+      {sending.length > 0 && (
+        <ol>
+          {sending.map((it, at) => (
+            <UploadRow key={at} it={it} />
+          ))}
+        </ol>
+      )}
       <p class="hint">
         {t("Operations continue when you close this tab.")} <ManualLink page="operating/operations" />
       </p>
@@ -133,18 +167,29 @@ export function Operations() {
       if (!data?.some((it) => it.id === id)) get<Operation>(`/v1/operations/${id}`).then(report, () => undefined);
     before.current = data ?? [];
   }, [data]);
+  // A failure in a closed tab must still be noticed. The list loads again when an operation ends.
+  const loadFailed = () => scan<Operation>("/v1/operations?phase=failed", Number.POSITIVE_INFINITY, () => true);
+  const failed = useLoad(!!data && String(data.map((it) => it.id)), loadFailed, "once").data;
+  const seen = useStore(seenFailures);
+  const unseen = failed?.filter((it) => !seen.includes(it.id)).length ?? 0;
+  const count = useStore(uploads).length + (data?.length ?? 0);
   const first = data?.[0];
   const summary = (
     <>
       <Icon path="M1.5 8h3l2-5 3 10 2-5h3" />
       <span class="wide-only">{t("Operations")}</span>
-      {first && <span class="badge busy">{data.length}</span>}
-      {first && <progress value={data.length === 1 ? shareOf(first) : undefined} aria-label={t("In progress")} />}
+      {count > 0 && <span class="badge busy">{count}</span>}
+      {count === 0 && unseen > 0 && (
+        <span class="badge bad" role="img" aria-label={t("Failed: {count}", { count: unseen })}>
+          {unseen}
+        </span>
+      )}
+      {first && <progress value={count === 1 ? shareOf(first) : undefined} aria-label={t("In progress")} />}
     </>
   );
   return (
     <Popover look="operations" summary={summary}>
-      {(isOpen) => isOpen && <Panel />}
+      {(isOpen) => isOpen && <Panel failed={failed} />}
     </Popover>
   );
 }

@@ -157,6 +157,8 @@ function OtherServers({ status }: Pick<CityState, "status">) {
   useStore(route);
   const others = status.nodes.filter((node) => node.id !== status.answered_by && node.phase !== "down");
   others.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  if (status.nodes_total === 1)
+    return <p>{t("It is the city's only server. Check its power and cables. This page reconnects by itself.")}</p>;
   if (others.length === 0)
     return <p>{t("If the city has another server, open its address. Your administrator knows it.")}</p>;
   return (

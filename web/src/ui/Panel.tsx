@@ -56,7 +56,7 @@ export const removal = (name: string, loses: string, command: Words | false, run
 export const TestResult = ({ failure, success }: { failure?: string | null; success: string }) =>
   failure ? (
     <p class="notice bad" role="alert">
-      <Said text={failure} />
+      <strong>{t("Failed")}:</strong> <Said text={failure} />
     </p>
   ) : (
     <p class="notice good">{success}</p>

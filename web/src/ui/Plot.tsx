@@ -59,14 +59,14 @@ export function Plot({ title, lines, history }: { title: string; lines: Line[]; 
         <strong>{title}</strong>
         {lines.map((line, at) => (
           <span key={line.label} class={`legend series-${at}`}>
-            {t(line.label)} <b>{shown(line)}</b>
+            {t(line.label)} {known.length > 0 && <b>{shown(line)}</b>}
           </span>
         ))}
       </figcaption>
       <div class="y-axis" aria-hidden="true">
         <span>{known.length > 0 && format(top)}</span>
         <span>{known.length > 0 && format(top / 2)}</span>
-        <span>0</span>
+        <span>{known.length > 0 && 0}</span>
       </div>
       <div class="canvas">
         <svg

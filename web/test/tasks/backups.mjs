@@ -22,6 +22,10 @@ async function addNas(admin) {
 async function addAndRemove(admin, name, protection, values) {
   await addTarget(admin, name, { ...values, Internal: false, Personal: false, "Special category": false });
   await shows(`backup target show ${name}`, (it) => protection.includes(it.protection));
+  await assert.rejects(addTarget(admin, name, { ...values, "Daily backups": "1" }), /exists already/);
+  await admin.dialog.getByRole("button", { name: "Cancel" }).click();
+  assert.equal((await scpctl(`backup target show ${name}`)).keep, "30d");
+  await openObject(admin, "backups", name);
   await admin.submit("Remove", { [`Type ${name} to confirm`]: name });
   await assert.rejects(scpctl(`backup target show ${name}`));
 }

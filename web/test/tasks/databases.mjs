@@ -61,7 +61,23 @@ async function upgrade(admin) {
   await admin.submit("Delete");
 }
 
+/** The page is made to see one server, where a database with the default durability would never commit. */
+async function createOnOneServer(admin) {
+  await admin.page.route("**/v1/status", async (route) => {
+    const json = JSON.parse(await shell("scpctl --output json status || true"));
+    await route.fulfill({ json: { ...json, nodes_total: 1 } });
+  });
+  await admin.page.reload();
+  await admin.go("#/databases");
+  await admin.submit("Create a database", { Name: "alone", "Memory (GiB)": "0.25", "Disk (GiB)": "1" });
+  await closeResult(admin);
+  await admin.page.unrouteAll({ behavior: "wait" });
+  assert.equal((await scpctl("db show alone")).durability, "degrading");
+  await admin.submit("Delete");
+}
+
 export const tasks = [
+  { name: "database-on-one-server", isCheck: true, run: createOnOneServer },
   { name: "import-dump", needs: ["create-database"], run: importDump },
   { name: "export-dump", needs: ["import-dump"], run: exportDump },
   { name: "change-database-setting", needs: ["create-database"], run: changeSetting },

@@ -4,7 +4,8 @@ import { PASSWORD, power, scpctl, shell, until } from "../city.mjs";
 import { enrol } from "../everyday.mjs";
 import { untranslated } from "../untranslated.mjs";
 import { findings, PHONE, Visitor, visit } from "../visitor.mjs";
-import { awaitRun, openTab, replicated } from "../workloads.mjs";
+import { awaitRun, HOST, openTab, replicated } from "../workloads.mjs";
+import { withSink } from "./settings.mjs";
 
 const OTHER_CODE = "AAAQE-AYEAU-DAOCA-JBIFQ-YDIOB-4IBCE-QT6XQ-SRAFM";
 const FIELD = "The city's recovery code";
@@ -61,6 +62,7 @@ async function finishSteps(admin) {
 async function finishChecklist(_, browser) {
   await shell(`echo '${PASSWORD}' | scpctl user create administrator --city admin --password-file -`);
   try {
+    await shell(`scpctl app settings --mail-relay=smtp://${HOST}:2526 --mail-sender=noreply@town.example`);
     await shell("scpctl backup target run nas");
     await awaitRun();
     await visit(browser, "second-administrator", "finished the checklist", finishSteps);
@@ -133,7 +135,7 @@ export const tasks = [
   {
     name: "finish-checklist",
     needs: ["confirm-recovery-code", "create-vm", "create-database", "deploy-shop", "add-sftp-target"],
-    run: finishChecklist,
+    run: withSink(finishChecklist, "scpctl app settings --mail-relay="),
   },
   { name: "follow-failure-in-portuguese", stage: "failures", needs: ["create-vm", "deploy-zip"], run: followFailure },
 ];

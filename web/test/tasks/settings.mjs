@@ -16,12 +16,12 @@ async function open(admin, tab) {
 }
 
 /** Runs a task beside sink.mjs, and then the shell command `undo`. */
-const withSink = (task, undo) => async (admin) => {
+export const withSink = (task, undo) => async (admin, browser) => {
   cpSync("test/sink.mjs", `${settings.share}/sink.mjs`);
   const pid = await shell(`: >sink.log; node sink.mjs ${N1} </dev/null >>sink.log 2>&1 & echo $!`);
   try {
     await received("listening");
-    await task(admin);
+    await task(admin, browser);
   } finally {
     await shell(`${undo} || true; kill ${pid}`);
   }

@@ -2,7 +2,8 @@
 import assert from "node:assert/strict";
 import { scpctl, settings, shell, until } from "../city.mjs";
 import { inFirefox } from "../firefox.mjs";
-import { file, openTab } from "../workloads.mjs";
+import { PHONE } from "../visitor.mjs";
+import { closeResult, file, openTab } from "../workloads.mjs";
 
 async function search(admin) {
   const { id } = await scpctl("vm show counter");
@@ -49,14 +50,18 @@ async function actOnRows(admin) {
   assert.deepEqual((await shell("scpctl volume list")).match(/box-\d+/g), ["box-10"]);
 }
 
-/** The import takes minutes, and outlives the page that has started it. */
-async function cancelOperation(admin) {
+async function importAndReload(admin, sql) {
   await openTab(admin, "databases", "records", "Import and export");
   await admin.press("Import a dump");
-  await admin.fill({ "Database dump": file("slow.sql", "CREATE TABLE slow AS SELECT 1 AS one FROM pg_sleep(300);\n") });
+  await admin.fill({ "Database dump": file("slow.sql", sql) });
   const started = admin.page.waitForResponse((it) => it.url().endsWith("/v1/operations") && it.status() === 202);
   await Promise.all([started, admin.dialog.locator("[type=submit]").click()]);
   await admin.page.reload();
+}
+
+/** The import takes minutes, and outlives the page that has started it. */
+async function cancelOperation(admin) {
+  await importAndReload(admin, "CREATE TABLE slow AS SELECT 1 AS one FROM pg_sleep(300);\n");
   await admin.page.locator(".operations > summary .badge").click();
   const row = admin.page.locator(".operations li", { hasText: "Import of data: records" }).first();
   await row.getByRole("progressbar").waitFor();
@@ -66,6 +71,36 @@ async function cancelOperation(admin) {
     "it is cancelled",
     async () => (await scpctl(`operation show ${command.split(" ").at(-1)}`)).phase === "cancelled",
   );
+}
+
+/** The import fails after its page is gone. */
+async function noticeFailure(admin) {
+  await importAndReload(admin, "SELECT pg_sleep(3);\nCREATE TABLE broken (one no_such_type);\n");
+  const badge = admin.page.locator(".operations > summary .badge.bad");
+  await badge.waitFor();
+  await admin.page.setViewportSize(PHONE);
+  await admin.inspect("operations-failed");
+  await badge.click();
+  await admin.page.locator(".operations li", { hasText: "no_such_type" }).first().waitFor();
+  await badge.waitFor({ state: "detached" });
+}
+
+async function cancelUpload(admin) {
+  await admin.go("#/images");
+  const devtools = await admin.page.context().newCDPSession(admin.page);
+  const slow = { offline: false, latency: 0, downloadThroughput: -1, uploadThroughput: 10_000 };
+  await devtools.send("Network.enable");
+  await devtools.send("Network.emulateNetworkConditions", slow);
+  await admin.press("Upload an image");
+  await admin.fill({ File: file("mistake.raw", Buffer.alloc(2 << 20, 1)) });
+  await admin.dialog.locator("[type=submit]").click();
+  await closeResult(admin);
+  await admin.page.locator(".operations > summary .badge.busy").click();
+  await admin.inspect("operations-upload");
+  const aborted = admin.page.waitForEvent("requestfailed", (it) => it.method() === "PUT");
+  await Promise.all([aborted, admin.press("Cancel", admin.page.locator(".operations li", { hasText: "mistake.raw" }))]);
+  await admin.dialog.getByText("The upload was cancelled.").waitFor();
+  await assert.rejects(scpctl("image show mistake"));
 }
 
 async function filterAudit(admin) {
@@ -133,6 +168,8 @@ export const tasks = [
   { name: "read-manual", run: readManual },
   { name: "act-on-rows", run: actOnRows },
   { name: "cancel-operation", needs: ["create-database"], run: cancelOperation },
+  { name: "notice-failure", isCheck: true, needs: ["create-database"], run: noticeFailure },
+  { name: "cancel-upload", run: cancelUpload },
   { name: "filter-audit", needs: ["create-vm"], run: filterAudit },
   { name: "continue-elsewhere", isCheck: true, run: continueElsewhere },
   { name: "firefox", isCheck: true, needs: ["create-vm"], run: () => inFirefox(workInFirefox) },

@@ -16,6 +16,38 @@ export const texts = {
     "No se puede cargar esta página. El servidor no responde o se ha actualizado.",
     "Η σελίδα δεν φορτώνεται. Ο διακομιστής δεν απαντά ή αναβαθμίστηκε.",
   ],
+  "The upload was cancelled.": [
+    "O carregamento foi cancelado.",
+    "Se ha cancelado la subida.",
+    "Η μεταφόρτωση ακυρώθηκε.",
+  ],
+  "Applying changes": ["A aplicar alterações", "Aplicando cambios", "Εφαρμογή αλλαγών"],
+  "Failed: {count}": ["Falhas: {count}", "Fallos: {count}", "Αποτυχίες: {count}"],
+  "The city has one server. This database gets its replicas when others join, and also accepts writes without them.": [
+    "A cidade tem um só servidor. Esta base de dados recebe as réplicas quando outros aderirem, e também aceita escritas sem elas.",
+    "La ciudad tiene un solo servidor. Esta base de datos recibe sus réplicas cuando se unan otros, y también acepta escrituras sin ellas.",
+    "Η πόλη έχει έναν διακομιστή. Η βάση αποκτά αντίγραφα όταν προστεθούν άλλοι, και δέχεται εγγραφές και χωρίς αυτά.",
+  ],
+  "The city has one server, so nothing can move, and nothing new starts during its maintenance.": [
+    "A cidade tem um só servidor, pelo que nada pode ser movido e nada de novo arranca durante a manutenção.",
+    "La ciudad tiene un solo servidor, así que nada puede moverse y nada nuevo arranca durante el mantenimiento.",
+    "Η πόλη έχει έναν διακομιστή, άρα τίποτα δεν μετακινείται και τίποτα νέο δεν ξεκινά κατά τη συντήρηση.",
+  ],
+  "It is the city's only server. Check its power and cables. This page reconnects by itself.": [
+    "É o único servidor da cidade. Verifique a alimentação e os cabos. Esta página volta a ligar-se sozinha.",
+    "Es el único servidor de la ciudad. Compruebe la alimentación y los cables. Esta página se reconecta sola.",
+    "Είναι ο μόνος διακομιστής της πόλης. Ελέγξτε το ρεύμα και τα καλώδια. Η σελίδα επανασυνδέεται αυτόματα.",
+  ],
+  "Alerts do not reach an address.": [
+    "Os alertas não chegam a um dos endereços.",
+    "Las alertas no llegan a una de las direcciones.",
+    "Οι ειδοποιήσεις δεν φτάνουν σε κάποια διεύθυνση.",
+  ],
+  "There is nothing to choose yet. Create it first.": [
+    "Ainda não há nada para escolher. Crie-o primeiro.",
+    "Aún no hay nada que elegir. Créelo primero.",
+    "Δεν υπάρχει ακόμη κάτι για επιλογή. Δημιουργήστε το πρώτα.",
+  ],
   Reload: ["Recarregar", "Recargar", "Επαναφόρτωση"],
   "The manual is in English.": [
     "O manual está em inglês.",

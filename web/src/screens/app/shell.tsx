@@ -50,7 +50,9 @@ function Session({
       <div class="toolbar">
         <ConnectionBadge state={state} />
         {service && <strong>{service}</strong>}
-        <span class="muted grow">{t("Press Enter for a prompt. Shift+Tab leaves the terminal.")}</span>
+        <span class="muted grow">
+          {state === "open" && t("Press Enter for a prompt. Shift+Tab leaves the terminal.")}
+        </span>
         <button type="button" ref={button} onClick={onEnd}>
           {t("Close")}
         </button>

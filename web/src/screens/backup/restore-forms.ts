@@ -65,12 +65,12 @@ export function restore(saved: Saved, point: Point) {
         as: it.name || undefined,
       };
       const { response, notes } = await operate("/v1/backups/restore", body, context);
-      const { id, name, at } = response.report.result as unknown as Record<"id" | "name" | "at", string>;
-      return thenShow(
-        report(t("{name} is restored as of {time}.", { name, time: dateTime(at) }), notes),
-        `${saved.kind}s`,
-        id,
-      );
+      const { id, name, at, latest_at } = response.report.result as unknown as Record<
+        "id" | "name" | "at" | "latest_at",
+        string
+      >;
+      const time = [...new Set([at, latest_at ?? at].map(dateTime))].join(" – ");
+      return thenShow(report(t("{name} is restored as of {time}.", { name, time }), notes), `${saved.kind}s`, id);
     },
   }));
 }

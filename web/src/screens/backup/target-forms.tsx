@@ -1,7 +1,7 @@
 // What can be done with a backup target.
 import { may } from "../../api/access";
-import { orderedUuid, send, sleep, url } from "../../api/client";
-import type { Api } from "../../api/types";
+import { get, orderedUuid, send, sleep, url } from "../../api/client";
+import type { Api, Page } from "../../api/types";
 import { option, type Words } from "../../forms/command";
 import {
   action,
@@ -207,6 +207,9 @@ export const addTarget = () =>
     },
     command: (it) => scpctl("add", it.name, urlOf(it), loginOptions(it), settingOptions(it)),
     async run(it, context) {
+      // The request would replace that target's retention with the form's defaults, and so delete backups.
+      const { items } = await get<Page<Target>>("/v1/backup-targets");
+      if (items.some(({ name }) => name === it.name)) throw new Error(t("{name} exists already.", { name: it.name }));
       const { password } = await setUp(
         "PUT",
         it.name,

@@ -10,8 +10,9 @@ import { Ago, byServer, Codes, Facts, Link, PageHeader, Phase, Section, Time } f
 import { Table } from "../../ui/Table";
 import { addTarget, retention, runTarget, type Target, targetActions } from "./target-forms";
 
-function phaseOf({ paused, hold, run, warnings, left_out }: Target): string {
+function phaseOf({ paused, hold, run, warnings, left_out, servers }: Target): string {
   if (paused || hold) return "suspended";
+  if (servers.length > 0 && servers.every((it) => it.error)) return "unreachable";
   if (run.failed > 0) return "failed";
   if (run.blocked) return "pending";
   if (run.pending > 0) return "backing_up";
@@ -76,7 +77,7 @@ function Notices({ target: { hold, paused, warnings = [], left_out, run, saves_a
       {warnings.concat(hold && !paused ? hold : []).map((it) => notice("warn", it))}
       {left_out.map((it) => notice("warn", it.why, `${t("Not backed up")} (${it.project.name})`))}
       {omitted.concat(saves_audit_log ? [] : t("Audit log")).map((it) => notice("warn", it, t("Not backed up")))}
-      {run.pending > 0 && !hold && !paused && (
+      {run.pending > (run.blocked ?? 0) && !hold && !paused && (
         <div class="notice busy" role="status">
           <p class="row">
             <strong>

@@ -1,11 +1,14 @@
 // Where the city sends its warnings.
 import { send } from "../../api/client";
 import { useItems } from "../../api/hooks";
+import { city } from "../../api/live";
 import type { Api } from "../../api/types";
 import { on, option } from "../../forms/command";
 import { action, nameField, thenShow } from "../../forms/model";
 import { t } from "../../i18n";
 import { href } from "../../route";
+import { useStore } from "../../store";
+import { Said } from "../../ui/notices";
 import { ListPanel, removal, TestResult } from "../../ui/Panel";
 import { Codes } from "../../ui/parts";
 import type { SettingsProps } from "./shared";
@@ -39,8 +42,14 @@ const rowActions = (alert: Alert) => [
 
 export function AlertSettings({ now }: SettingsProps) {
   const alerts = useItems<Alert>("/v1/alerts");
+  const undelivered = useStore(city)?.status.warnings.filter((it) => it.code === "alert_undelivered");
   return (
     <>
+      {undelivered?.map((it) => (
+        <p key={it.id} class="notice bad">
+          <Said text={it.message} />
+        </p>
+      ))}
       {!now.mail_relay && alerts.data?.some((it) => it.address.startsWith("mailto:") && !it.relay) && (
         <p class="notice warn">
           {t("Without a mail relay, every server needs a working sendmail.")}{" "}

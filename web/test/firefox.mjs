@@ -86,6 +86,7 @@ class Firefox {
   }
 
   async screenshot(name) {
+    await this.evaluate(() => scrollTo(0, 0));
     const { data } = await this.call("browsingContext.captureScreenshot");
     mkdirSync(join(settings.screenshots, "firefox"), { recursive: true });
     writeFileSync(join(settings.screenshots, "firefox", `${name}.png`), data, "base64");

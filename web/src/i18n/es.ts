@@ -20,7 +20,7 @@ export const catalog: Catalog = {
   "A project owns workloads and data, and has its own people and quota.":
     "Un proyecto posee cargas de trabajo y datos, y tiene sus propias personas y su cuota.",
   "A running VM gets its new size at its next start.":
-    "Una MV en ejecución recibe su nuevo tamaño en el próximo inicio.",
+    "Una VM en ejecución recibe su nuevo tamaño en el próximo inicio.",
   "A server can read all of the city's state. Check that it shows the id {id}.":
     "Un servidor puede leer todo el estado de la ciudad. Compruebe que muestra el id {id}.",
   "A server does not answer": "Un servidor no responde",
@@ -33,9 +33,9 @@ export const catalog: Catalog = {
   "A user who exists already gets a new password.": "Un usuario que ya exista recibe una nueva contraseña.",
   "A VM may use these addresses besides its own. For keepalived, give the same one to two VMs.":
     "Una VM puede usar estas direcciones además de las suyas. Para keepalived, asigne la misma a dos VM.",
-  "A VM needs attention": "Una MV requiere atención",
+  "A VM needs attention": "Una VM requiere atención",
   "A VM starts from a disk image, such as Debian's cloud image.":
-    "Una MV parte de una imagen de disco, como la imagen cloud de Debian.",
+    "Una VM parte de una imagen de disco, como la imagen cloud de Debian.",
   "Accept a treaty": "Aceptar un convenio",
   "Access for programs, such as a deployment pipeline or monitoring.":
     "Acceso para programas, como una cadena de despliegue o la monitorización.",
@@ -57,7 +57,7 @@ export const catalog: Catalog = {
   "Address range": "Rango de direcciones",
   Addresses: "Direcciones",
   "Addresses at which VMs are reachable from outside the city.":
-    "Direcciones por las que se accede a las MV desde fuera de la ciudad.",
+    "Direcciones por las que se accede a las VM desde fuera de la ciudad.",
   "Adequacy decision": "Decisión de adecuación",
   Administrator: "Administrador",
   "All data on it is removed ({size}).": "Se eliminan todos sus datos ({size}).",
@@ -161,7 +161,7 @@ export const catalog: Catalog = {
     "Puede apagar el servidor. Mientras tanto, las bases de datos y los volúmenes funcionan sin sus réplicas.",
   "and {count} more": "y {count} más",
   "Another image is named {name}. Delete it, or give the VM another name.":
-    "Ya hay otra imagen llamada {name}. Elimínela o dé otro nombre a la MV.",
+    "Ya hay otra imagen llamada {name}. Elimínela o dé otro nombre a la VM.",
   "Answered by {server}": "Respuesta de {server}",
   Anywhere: "Cualquier lugar",
   "API token": "Token de API",
@@ -175,7 +175,7 @@ export const catalog: Catalog = {
   "As configured": "Según la configuración",
   "At an earlier time": "En un momento anterior",
   "At least 15 characters. A sentence works well.": "Al menos 15 caracteres. Una frase funciona bien.",
-  "Attach to a VM": "Conectar a una MV",
+  "Attach to a VM": "Conectar a una VM",
   "Audit log": "Registro de auditoría",
   Auditor: "Auditor",
   "Auditors read records, operators look after servers, administrators may do everything.":
@@ -230,7 +230,7 @@ export const catalog: Catalog = {
   "Create a security group": "Crear un grupo de seguridad",
   "Create a share": "Crear un recurso compartido",
   "Create a size": "Crear un tamaño",
-  "Create a VM": "Crear una MV",
+  "Create a VM": "Crear una VM",
   "Create a volume": "Crear un volumen",
   "Create an API token": "Crear un token de API",
   Created: "Creación",
@@ -256,7 +256,7 @@ export const catalog: Catalog = {
   "Delete {name}": "Eliminar {name}",
   Deleted: "Eliminación",
   "Deleted VMs, volumes, databases and applications wait here, so that a mistake can be undone.":
-    "Las MV, los volúmenes, las bases de datos y las aplicaciones eliminados esperan aquí, para poder deshacer un error.",
+    "Las VM, los volúmenes, las bases de datos y las aplicaciones eliminados esperan aquí, para poder deshacer un error.",
   Deleting: "Eliminándose",
   Department: "Departamento",
   Deploy: "Desplegar",
@@ -275,10 +275,10 @@ export const catalog: Catalog = {
   "Disk space": "Espacio en disco",
   "Disk throughput": "Transferencia de disco",
   Disks: "Discos",
-  "Disks for VMs, replicated on several servers.": "Discos para MV, replicados en varios servidores.",
+  "Disks for VMs, replicated on several servers.": "Discos para VM, replicados en varios servidores.",
   "Disks for volumes": "Discos para volúmenes",
   "Disks that VMs start from, and snapshots of volumes.":
-    "Discos de los que parten las MV, e instantáneas de volúmenes.",
+    "Discos de los que parten las VM, e instantáneas de volúmenes.",
   "Do not start it yet": "No iniciarla todavía",
   Down: "Caído",
   "Download, signed": "Descargar con firma",
@@ -315,11 +315,11 @@ export const catalog: Catalog = {
     "Cada réplica y copia de seguridad, con su servidor y su país.",
   "Every server has this console.": "Todos los servidores tienen esta consola.",
   "Everything moves to other servers. VMs that restart for this: {count}.":
-    "Todo pasa a otros servidores. MV que se reinician por ello: {count}.",
+    "Todo pasa a otros servidores. VM que se reinician por ello: {count}.",
   "Everything written to its disks since {time} is lost.": "Se pierde todo lo escrito en sus discos desde {time}.",
   "Existing port": "Puerto existente",
-  "Existing VMs keep their size.": "Las MV existentes conservan su tamaño.",
-  "Existing VMs still accept the key.": "Las MV existentes siguen aceptando la clave.",
+  "Existing VMs keep their size.": "Las VM existentes conservan su tamaño.",
+  "Existing VMs still accept the key.": "Las VM existentes siguen aceptando la clave.",
   "Existing volume": "Volumen existente",
   Expires: "Caduca",
   "External network": "Red externa",
@@ -328,7 +328,7 @@ export const catalog: Catalog = {
   "Fewest instances": "Mínimo de instancias",
   File: "Archivo",
   "File systems that several applications and VMs use at the same time.":
-    "Sistemas de archivos que varias aplicaciones y MV usan a la vez.",
+    "Sistemas de archivos que varias aplicaciones y VM usan a la vez.",
   Filter: "Filtrar",
   Finding: "Hallazgo",
   Fingerprint: "Huella digital",
@@ -368,7 +368,7 @@ export const catalog: Catalog = {
   "Image replica": "Réplica de imagen",
   Images: "Imágenes",
   Import: "Importar",
-  "Import a VM": "Importar una MV",
+  "Import a VM": "Importar una VM",
   "In force": "En vigor",
   "In sync": "Sincronizada",
   "In use": "En uso",
@@ -385,7 +385,7 @@ export const catalog: Catalog = {
   "It was in {network}.": "Estaba en {network}.",
   "Its address stops answering, and its releases are removed. Its databases and shares stay.":
     "Su dirección deja de responder y sus versiones se eliminan. Sus bases de datos y recursos compartidos se conservan.",
-  "Its address stops answering. The VMs stay.": "Su dirección deja de responder. Las MV se conservan.",
+  "Its address stops answering. The VMs stay.": "Su dirección deja de responder. Las VM se conservan.",
   "Its package and variables become a new release. Databases and shares keep their present contents.":
     "Su paquete y sus variables pasan a ser una nueva versión. Las bases de datos y los recursos compartidos conservan su contenido actual.",
   "Its replicas move to other disks, and its capacity is no longer offered.":
@@ -435,7 +435,7 @@ export const catalog: Catalog = {
   "More options": "Más opciones",
   "Most instances": "Máximo de instancias",
   "Most sensitive data": "Datos más sensibles",
-  "Mount it in a VM": "Montar en una MV",
+  "Mount it in a VM": "Montar en una VM",
   "Moved from {from} to {to}.": "Movida de {from} a {to}.",
   "Moving from {from} to {to}.": "Moviéndose de {from} a {to}.",
   Name: "Nombre",
@@ -466,11 +466,11 @@ export const catalog: Catalog = {
   "No spare capacity": "Sin capacidad de reserva",
   "No variables are set. Those of databases are added automatically.":
     "No hay variables definidas. Las de las bases de datos se añaden automáticamente.",
-  "No VM or volume can start from it any more.": "Ya no se podrán crear MV ni volúmenes a partir de ella.",
+  "No VM or volume can start from it any more.": "Ya no se podrán crear VM ni volúmenes a partir de ella.",
   "Nobody has a role in this project yet.": "Nadie tiene aún un rol en este proyecto.",
   None: "Ninguno",
   "Not all data has its replicas.": "No todos los datos tienen sus réplicas.",
-  "Not all VMs would survive the loss of a server.": "No todas las MV resistirían la pérdida de un servidor.",
+  "Not all VMs would survive the loss of a server.": "No todas las VM resistirían la pérdida de un servidor.",
   "Not found": "No encontrado",
   "Not highly available": "Sin alta disponibilidad",
   "Not moved to {to}.": "No se movió a {to}.",
@@ -482,7 +482,7 @@ export const catalog: Catalog = {
   "Nothing runs here.": "Aquí no se ejecuta nada.",
   "Offer it to all projects": "Ofrecerla a todos los proyectos",
   "One address in front of several VMs, with health checks and HTTPS.":
-    "Una dirección delante de varias MV, con comprobaciones de estado y HTTPS.",
+    "Una dirección delante de varias VM, con comprobaciones de estado y HTTPS.",
   "One on each line, such as team=water.": "Una por línea, como team=water.",
   "Open a SQL prompt": "Abrir una sesión SQL",
   "Open connections are closed, and clients have to connect again.":
@@ -513,7 +513,7 @@ export const catalog: Catalog = {
   Primary: "Primario",
   Private: "Privado",
   "Private networks. A project gets its first one with its first VM, application or database.":
-    "Redes privadas. Un proyecto recibe la primera con su primera MV, aplicación o base de datos.",
+    "Redes privadas. Un proyecto recibe la primera con su primera VM, aplicación o base de datos.",
   "Programs that log in as this user lose their access. The user's tables stay.":
     "Los programas que se conectan con este usuario pierden el acceso. Sus tablas se conservan.",
   "Programs that use this token lose their access.": "Los programas que usan este token pierden el acceso.",
@@ -524,7 +524,7 @@ export const catalog: Catalog = {
   Protocol: "Protocolo",
   Public: "Público",
   "Public key": "Clave pública",
-  "Public keys with which you log in to new VMs.": "Claves públicas con las que accede a las MV nuevas.",
+  "Public keys with which you log in to new VMs.": "Claves públicas con las que accede a las VM nuevas.",
   "QR code": "Código QR",
   Quota: "Cuota",
   "Quota of {name}": "Cuota de {name}",
@@ -654,7 +654,7 @@ export const catalog: Catalog = {
   "The city survives the loss of any {count} servers.":
     "La ciudad resiste la pérdida de {count} servidores cualesquiera.",
   "The code is wrong, or was used already.": "El código es incorrecto o ya se usó.",
-  "The console opens here as soon as it runs.": "La consola se abre aquí en cuanto la MV se inicie.",
+  "The console opens here as soon as it runs.": "La consola se abre aquí en cuanto la VM se inicie.",
   "The contents of a file such as id_ed25519.pub.": "El contenido de un archivo como id_ed25519.pub.",
   "The disk is formatted. Everything on it is lost.": "El disco se formatea. Se pierde todo su contenido.",
   "The first one is made automatically, soon after the database is ready.":
@@ -678,7 +678,7 @@ export const catalog: Catalog = {
   "The server leaves the city for good. Data that only this server has is lost.":
     "El servidor deja la ciudad definitivamente. Se pierden los datos que solo él tiene.",
   "The sizes that a VM can have. scpctl calls them flavors.":
-    "Los tamaños que puede tener una MV. En scpctl se llaman flavors.",
+    "Los tamaños que puede tener una VM. En scpctl se llaman flavors.",
   "The snapshot becomes an image of the project.": "La instantánea pasa a ser una imagen del proyecto.",
   "The token admits one server, until {time}.": "El token admite un servidor, hasta {time}.",
   "The TPM will be new and empty. An encrypted disk will ask for its recovery key.":
@@ -690,24 +690,24 @@ export const catalog: Catalog = {
   "The user's roles and API tokens are removed. What the user created stays.":
     "Se eliminan los roles y los tokens de API del usuario. Lo que creó se conserva.",
   "The VM gets no more connections from this load balancer.":
-    "La MV deja de recibir conexiones de este balanceador de carga.",
-  "The VM has to be stopped.": "La MV debe estar detenida.",
-  "The VM is no longer reachable at this address.": "La MV deja de estar accesible en esta dirección.",
-  "The VM is not running": "La MV no está en ejecución",
+    "La VM deja de recibir conexiones de este balanceador de carga.",
+  "The VM has to be stopped.": "La VM debe estar detenida.",
+  "The VM is no longer reachable at this address.": "La VM deja de estar accesible en esta dirección.",
+  "The VM is not running": "La VM no está en ejecución",
   "The VM is switched off, and loses its boot disk and its addresses.":
-    "La MV se apaga y pierde su disco de arranque y sus direcciones.",
+    "La VM se apaga y pierde su disco de arranque y sus direcciones.",
   "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.":
-    "La MV se apaga y pierde su disco de arranque, los discos que se hayan importado con ella y sus direcciones.",
+    "La VM se apaga y pierde su disco de arranque, los discos que se hayan importado con ella y sus direcciones.",
   "The VM moves to another server while it runs. It pauses for a moment.":
-    "La MV pasa a otro servidor sin apagarse. Se detiene un instante.",
+    "La VM pasa a otro servidor sin apagarse. Se detiene un instante.",
   "The whole city": "Toda la ciudad",
   Theme: "Tema",
   "There is no image yet. Upload one under Images.": "Aún no hay imágenes. Suba una en Imágenes.",
-  "These VMs lose their disks: {names}.": "Estas MV pierden sus discos: {names}.",
+  "These VMs lose their disks: {names}.": "Estas VM pierden sus discos: {names}.",
   "Third-party licences": "Licencias de terceros",
-  "This application and its database need a VM": "Esta aplicación y su base de datos necesitan una MV",
+  "This application and its database need a VM": "Esta aplicación y su base de datos necesitan una VM",
   "This application needs a VM; the platform can run its database":
-    "Esta aplicación necesita una MV; la plataforma puede ejecutar su base de datos",
+    "Esta aplicación necesita una VM; la plataforma puede ejecutar su base de datos",
   "This cannot be undone.": "Esta acción no se puede deshacer.",
   "This creates a new database with the data of that moment. The present one stays as it is.":
     "Esto crea una nueva base de datos con los datos de ese momento. La actual no cambia.",
@@ -735,7 +735,7 @@ export const catalog: Catalog = {
   Unchanged: "Sin alterar",
   Unhealthy: "Con problemas",
   Unknown: "Desconocido",
-  "Unmount it in the VM first. Its data stays.": "Desmóntelo antes en la MV. Sus datos se conservan.",
+  "Unmount it in the VM first. Its data stays.": "Desmóntelo antes en la VM. Sus datos se conservan.",
   Unreachable: "Inaccesible",
   Unused: "Sin usar",
   Up: "Activo",
@@ -759,7 +759,7 @@ export const catalog: Catalog = {
     "Los visitantes ven una página de error hasta que la inicie de nuevo.",
   "Visitors no longer reach the application at this address.":
     "Los visitantes ya no llegan a la aplicación por esta dirección.",
-  VM: "MV",
+  VM: "VM",
   VMs: "Máquinas virtuales",
   Volume: "Volumen",
   "Volume backup": "Copia de seguridad de volumen",
@@ -780,12 +780,12 @@ export const catalog: Catalog = {
   "Why is this waiting?": "¿Por qué está en espera?",
   "With a signed treaty, two cities can see each other's status and share images and applications.":
     "Con un convenio firmado, dos ciudades ven su estado y comparten imágenes y aplicaciones.",
-  "Without a router, its VMs reach only each other.": "Sin enrutador, sus MV solo se comunican entre sí.",
+  "Without a router, its VMs reach only each other.": "Sin enrutador, sus VM solo se comunican entre sí.",
   "Working…": "Procesando…",
   Workloads: "Cargas de trabajo",
   "Works, with warnings": "Funciona, con avisos",
   "Would a connection be allowed, and by which rule? Name a VM or an address at each end. Nothing is sent.":
-    "¿Se permitiría una conexión, y por qué regla? Indique una MV o una dirección en cada extremo. No se envía nada.",
+    "¿Se permitiría una conexión, y por qué regla? Indique una VM o una dirección en cada extremo. No se envía nada.",
   Written: "Escritura",
   Yes: "Sí",
   "You are logged out on this server. The others follow when the city has a quorum again.":
@@ -807,13 +807,13 @@ export const catalog: Catalog = {
   "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
     "{name} está comprimido o contiene archivos dispersos. Extráigalo y elija sus archivos.",
   "{name} is compressed, split or too large for the console. Import the VM with: {command}":
-    "{name} está comprimido, dividido o es demasiado grande para la consola. Importe la MV con: {command}",
+    "{name} está comprimido, dividido o es demasiado grande para la consola. Importe la VM con: {command}",
   "{name} is missing. Choose all files of the export together.":
     "Falta {name}. Elija todos los archivos de la exportación a la vez.",
   "{name} is not imported: it is no hard disk with data.": "{name} no se importa: no es un disco duro con datos.",
   "{name} is truncated or damaged. Copy or export it again.":
     "{name} está truncado o dañado. Cópielo o expórtelo de nuevo.",
   "{name} waits for an administrator's approval.": "{name} espera la aprobación de un administrador.",
-  "Needed if the guest has a static address.": "Necesaria si el sistema de la MV tiene una dirección estática.",
+  "Needed if the guest has a static address.": "Necesaria si el sistema de la VM tiene una dirección estática.",
   "{used} of {total}": "{used} de {total}",
 };

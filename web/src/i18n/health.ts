@@ -40,9 +40,11 @@ export function verdict({ services, health }: Api["Status"]): { text: string; to
   const total = sum("total");
   if (total === 0) return { text: t("No service is running."), tone: "idle" };
   if (sum("working") === total) return { text: t("All services work."), tone: "good" };
-  if (sum("down") > 0)
+  // The number of those that are down implies that all others work.
+  if (sum("down") + sum("working") === total)
     return { text: t("Services that are down: {count} of {total}.", { count: sum("down"), total }), tone: "bad" };
-  return { text: t("Services that work: {count} of {total}.", { count: sum("working"), total }), tone: "warn" };
+  const tone = sum("down") > 0 ? "bad" : "warn";
+  return { text: t("Services that work: {count} of {total}.", { count: sum("working"), total }), tone };
 }
 
 export function serverSentence(status: Api["Status"]): string {

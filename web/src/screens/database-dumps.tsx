@@ -116,7 +116,7 @@ export function Dumps({ item }: { item: Database }) {
                 t("Status"),
                 (it) => (
                   <>
-                    <Phase of={it.phase} /> <Said text={it.error?.detail} />
+                    <Phase of={it.phase} /> {it.phase !== "cancelled" && <Said text={it.error?.detail} />}
                     {it.error?.reason && (
                       <p class="hint breaks">
                         <Said text={it.error.reason} />

@@ -140,7 +140,8 @@ export const images = screenOf<Api["Image"]>({
     [t("Disk"), bytes(it.virtual_size_bytes)],
     [t("Visibility"), word(it.visibility)],
     [t("Firmware"), it.firmware?.toUpperCase()],
-    ["SHA-256", <Codes of={[it.digest]} />],
+    // A snapshot in a volume's replicas has a digest of zeros.
+    /[^0]/.test(it.digest) && ["SHA-256", <Codes of={[it.digest]} />],
   ],
   Summary: ({ item }) => (
     <Section title={t("Replicas")}>

@@ -196,10 +196,10 @@ export const texts = {
     "Los certificados que dependen de este ajuste dejarán de renovarse.",
     "Τα πιστοποιητικά που εξαρτώνται από αυτή τη ρύθμιση δεν θα ανανεώνονται πια.",
   ],
-  "The city orders and renews certificates automatically.": [
-    "A cidade pede e renova certificados automaticamente.",
-    "La ciudad solicita y renueva certificados automáticamente.",
-    "Η πόλη ζητά και ανανεώνει πιστοποιητικά αυτόματα.",
+  "With ACME, the city orders and renews certificates automatically.": [
+    "Com ACME, a cidade pede e renova certificados automaticamente.",
+    "Con ACME, la ciudad solicita y renueva certificados automáticamente.",
+    "Με το ACME, η πόλη ζητά και ανανεώνει πιστοποιητικά αυτόματα.",
   ],
   "Assigned names": ["Nomes atribuídos", "Nombres asignados", "Ανατεθειμένα ονόματα"],
   "With DNS updates or an external account, a project gets certificates only for its assigned names.": [

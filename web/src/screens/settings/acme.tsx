@@ -67,7 +67,7 @@ export function AcmeSettings({ now }: SettingsProps) {
     <>
       <Panel
         title="ACME"
-        about={t("The city orders and renews certificates automatically.")}
+        about={t("With ACME, the city orders and renews certificates automatically.")}
         actions={[setUp({ now }), !!now.acme_directory && remove]}
       >
         <Facts

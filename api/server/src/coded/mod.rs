@@ -30,8 +30,8 @@ const SENTENCES_MAX: usize = 500;
 #[rustfmt::skip]
 const PROSE_FIELDS: &[&str] = &[
     "advice", "build_failure", "changes", "compute_reason", "detail", "disk_fault", "error", "failure", "fault", "in_use",
-    "message", "notes", "only_copies", "protection", "reason", "reasons", "refusal", "refused", "remedy", "staying_apps",
-    "steps", "summary", "title", "unknown", "waits_for", "warnings", "why", "write_error",
+    "message", "notes", "obstacle", "only_copies", "protection", "reason", "reasons", "refusal", "refused", "remedy",
+    "staying_apps", "steps", "summary", "title", "unknown", "waits_for", "warnings", "why", "write_error",
 ];
 
 pub(crate) async fn add_codes(request: Request, next: Next) -> Response {

@@ -182,8 +182,19 @@ fn url(database: &Resource<Database>, user: &str, password: &str) -> String {
     format!("{engine}://{user}:{password}@{dns_name}:{port}/{name}")
 }
 
-async fn create(order: DatabaseCreate, is_protected: bool, app: &App) -> Result<()> {
+async fn create(mut order: DatabaseCreate, is_protected: bool, app: &App) -> Result<()> {
     let client = app.client().await?;
+    let needs_replica = order.members != Some(1) && order.durability == Durability::Replicated;
+    if needs_replica && client.status().await.is_ok_and(|status| status.nodes_total == 1) {
+        if order.members.is_none() {
+            order.durability = Durability::Degrading;
+            app.out.talk(
+                "The city has one server, so the database commits without a replica whenever it has none.",
+            );
+        } else {
+            app.out.talk("warning: writes wait until a second server joins. With --members 1 they do not.");
+        }
+    }
     if order.members == Some(2) && order.durability == Durability::Replicated {
         app.out.talk(
             "With two members, writes wait while one of them is lost. With three members, or --degrade, writes continue.",

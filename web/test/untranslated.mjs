@@ -4,7 +4,7 @@ import { catalogOf } from "../catalogs.mjs";
 
 const coded = (language) =>
   Object.values(JSON.parse(readFileSync(new URL(`../src/i18n/coded/${language}.json`, import.meta.url))));
-const wordsOf = (text) => text.toLowerCase().match(/[\p{L}\d]+([-_./][\p{L}\d]+)*/gu) ?? [];
+const wordsOf = (text) => text.toLowerCase().match(/[\p{L}\d]+([-_./@][\p{L}\d]+)*/gu) ?? [];
 const vocabulary = (texts) =>
   new Set(texts.flatMap((it) => wordsOf(it.replace(/\{\w+\}|`.*?`|scpctl .*|: apt .*/g, " "))));
 const catalog = await catalogOf("pt");

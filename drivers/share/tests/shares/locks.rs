@@ -179,7 +179,8 @@ pub fn counters_and_sqlite_lose_nothing_on_two_nodes_through_a_takeover(rig: &mu
     assert!(counting.wait().unwrap().success());
     assert_eq!(count(), "60");
     assert!(held.wait().unwrap().success());
-    assert!(is_free(&dirs[1].join("held")));
+    // The kernel reports a file's last `close` to FUSE without waiting, so the lock outlives its process for a moment.
+    wait_until("the lock is released", || is_free(&dirs[1].join("held")));
 
     // A node without locks ends its session, and the next server does not wait for it.
     let ganesha = pid(&format!("n1/server-{}/ganesha", server.volume)).as_raw_nonzero();

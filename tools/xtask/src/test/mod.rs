@@ -19,7 +19,7 @@ use scp_servers::now;
 
 use self::{
     runner::{ARE_LINTS_DUE, Counts, Failed, ONE_FAILED, slowest, time_line},
-    steps::{ALONE, BESIDE, NIGHTLY, QUICK, STEPS, TestStep},
+    steps::{ALONE, BESIDE, LAST, NIGHTLY, QUICK, STEPS, TestStep},
 };
 
 /// Names of the steps.
@@ -55,12 +55,14 @@ fn run(steps: &[&TestStep]) -> Result<()> {
     let (first, later): (Vec<&TestStep>, Vec<_>) = steps.iter().partition(|step| ALONE.contains(&step.0));
     let (beside, rest): (Vec<&TestStep>, Vec<_>) =
         later.into_iter().partition(|step| BESIDE.contains(&step.0));
+    let (last, rest): (Vec<&TestStep>, Vec<_>) = rest.into_iter().partition(|step| LAST.contains(&step.0));
     let mut outcomes = run_in_order(&first);
     std::thread::scope(|scope| {
         let other = scope.spawn(|| run_in_order(&beside));
         outcomes.extend(run_in_order(&rest));
         outcomes.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
     });
+    outcomes.extend(run_in_order(&last));
     let mut counts = Counts::default();
     outcomes.iter().for_each(|outcome| counts.add(outcome.counts));
     if has_cities {

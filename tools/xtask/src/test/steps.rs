@@ -29,11 +29,11 @@ pub const STEPS: &[TestStep] = &[
     ("verify", || verify::sources().map(|()| ONE_PASSED)),
     ("tests", suites::tests),
     ("lints", || verify::lints::check().map(|()| ONE_PASSED)),
+    ("apps", || with_apps(&["wordpress"])),
     ("openapi", || openapi::check().map(|()| ONE_PASSED)),
     ("chaos", || crate::chaos::smoke().map(|()| ONE_PASSED)),
     ("interruptions", || interruptions::check(Extent::Sample).map(|()| ONE_PASSED)),
     ("cities", || demo_part(Part::Cities)),
-    ("apps", || with_apps(&["wordpress"])),
     ("openstack", || openstack::client().map(|()| ONE_PASSED)),
     ("demo", || demo::demo(Demo { keep: true, ..Demo::default() }).map(|()| ONE_PASSED)),
     ("story", || demo::story(&verify::story(&cargo::read("README.md")?)).map(|()| ONE_PASSED)),
@@ -43,9 +43,13 @@ pub const STEPS: &[TestStep] = &[
 /// These steps use both cores, and run first.
 pub const ALONE: [&str; 3] = ["verify", "tests", "lints"];
 
-/// These keep no city, and run beside the remaining steps: a city mostly waits, and two cores carry two of them.
+/// These steps keep no city, and run beside the steps that are in no list: a city mostly waits, and two cores carry two of them.
 /// Both sequences should take about equally long.
-pub const BESIDE: [&str; 4] = ["openapi", "chaos", "cities", "openstack"];
+pub const BESIDE: [&str; 1] = ["chaos"];
+
+/// These steps run last, and alone. The demo boots an emulated guest while its customers use the shop. The guest has a tenant's
+/// priority, so the daemons of a second busy city would leave it almost no processor time.
+pub const LAST: [&str; 3] = ["demo", "story", "console"];
 
 /// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
 pub const NIGHTLY: &[TestStep] = &[

@@ -37,7 +37,7 @@ pub struct Annotations {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DisplayName {
     pub text: String,
-    /// The object's name when the text was set. Renaming the object removes its display name.
+    /// The object's name when this display name was set. Renaming the object removes its display name.
     pub stands_for: Name,
 }
 
@@ -126,7 +126,7 @@ impl AnnotationChange {
         self
     }
 
-    /// `None` leaves the attribute as it is.
+    /// Sets an attribute; `None` leaves it unchanged.
     pub fn attribute(mut self, key: &str, value: Option<String>) -> Self {
         self.attributes.extend(value.map(|value| (key.to_owned(), Some(value))));
         self

@@ -23,7 +23,7 @@ impl Backoff {
         u64::try_from(self.pause(earlier_failures).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The pause that follows `previous`.
+    /// The pause to use after a pause of `previous`.
     pub fn after(self, previous: Option<Duration>) -> Duration {
         previous.map_or(self.first, |pause| pause.saturating_mul(2)).min(self.longest)
     }

@@ -1,4 +1,4 @@
-//! Backup targets: places outside the city's servers that receive everything.
+//! Backup targets: storage outside the city's servers that receives backups of all data.
 //!
 //! A target holds one repository for each project and one for the city. An *item* is what one snapshot saves: a VM, a volume or
 //! share, a database, a project's settings and images, or the city's state. A *turn* is a time from which every item needs a new

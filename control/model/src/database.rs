@@ -81,7 +81,7 @@ impl Engine {
         version.match_indices('.').nth(numbers - 1).map_or(version, |(end, _)| &version[..end])
     }
 
-    /// The recipe of one of its major versions.
+    /// The root file system recipe for a major version of this engine.
     pub fn recipe(self, major: &str) -> Option<&'static Recipe> {
         Software::Engine(self).recipes().find(|recipe| recipe.version == major)
     }
@@ -345,7 +345,7 @@ pub struct DatabaseStatus {
     /// The database is in the trash and its engines are stopped, so its members use only disk space.
     #[serde(default, with = "Since::<3>")]
     pub is_dormant: bool,
-    /// The revision of its root for which running members restart. A member that starts takes the newest in any case.
+    /// Root file system revision that running members restart for. A starting member always takes the newest.
     #[serde(default, with = "Since::<4>")]
     pub update_to: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
@@ -411,7 +411,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// A member that starts, and is not confirmed.
+    /// Creates an unconfirmed member in the starting phase.
     pub fn new(epoch: Epoch, since: Timestamp) -> Self {
         Self {
             epoch,

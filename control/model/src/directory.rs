@@ -148,7 +148,7 @@ impl GroupMember {
     }
 }
 
-/// A [`ExtraRole`] in a project.
+/// Grants an [`ExtraRole`] in a project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     pub project_id: ProjectId,

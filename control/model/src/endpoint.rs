@@ -24,7 +24,7 @@ pub struct Endpoint {
     pub engine: Engine,
     /// The current primary's term. Clients that connected during another term are disconnected.
     pub term: Epoch,
-    /// If `None`, new connections wait for a primary.
+    /// The current primary. If `None`, new connections wait for one.
     pub primary: Option<NodeAddress>,
     /// A primary that is handing over gracefully: it accepts no new clients, and existing ones may finish.
     #[serde(default)]

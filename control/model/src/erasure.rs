@@ -22,7 +22,7 @@ pub struct ProjectErasure {
     pub project_created_at: Timestamp,
     pub started_at: Timestamp,
     pub requested_by: String,
-    /// Empty without a two-person rule.
+    /// The approvers of the erasure; empty without a two-person rule.
     pub approved_by: Vec<Name>,
     /// The project's managers, who may still fetch the certificate.
     pub managers: BTreeSet<UserId>,

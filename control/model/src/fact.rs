@@ -205,7 +205,7 @@ pub struct VmFact {
 }
 
 impl VmFact {
-    /// A guest that was never rebooted, held or migrated.
+    /// Creates the fact of a guest that was never rebooted, held or migrated.
     pub fn new(vm: VmId, epoch: Epoch, generation: u64, run: RunState) -> Self {
         Self {
             vm,

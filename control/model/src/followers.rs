@@ -28,7 +28,7 @@ pub const SETTLED_AFTER_MS: u64 = 1_000;
 /// The members whose acknowledgement a commit needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// The primary suffices.
+    /// A commit needs only the primary.
     Nobody,
     /// Any one of these members suffices. If the set is empty, commits wait.
     AnyOf(BTreeSet<NodeId>),
@@ -221,7 +221,7 @@ mod tests {
         Look { now: Timestamp(at_ms), position, followers: followers.iter().copied().collect() }
     }
 
-    /// One turn, as whoever has the engine takes it.
+    /// Runs one polling cycle as the database driver does, and returns the status to report.
     fn turn(of: &mut Followers, wanted: &ReplicationSpec<'_>, look: &Look) -> News {
         if let Some(asked) = of.ask(wanted, look) {
             of.record_applied(asked, look.now);
@@ -242,14 +242,14 @@ mod tests {
         };
         let mut of = Followers::default();
         assert_eq!(turn(&mut of, &wanted, &look(0, 10, &[(A, 10), (B, 10)])), News::default());
-        // It is away, and may be back.
+        // Replica A is disconnected, but may still reconnect.
         assert_eq!(turn(&mut of, &wanted, &look(2_000, 20, &[(B, 20)])), News::default());
-        // It is not asked any more, but may have been a moment ago.
+        // A is no longer synchronous, but may have acknowledged a commit a moment ago.
         assert_eq!(turn(&mut of, &wanted, &look(3_100, 30, &[(B, 30)])), News::default());
         assert_eq!(turn(&mut of, &wanted, &look(4_200, 40, &[(B, 30)])), News::default());
         let lost = News { level: BTreeSet::new(), lost: [A].into() };
         assert_eq!(turn(&mut of, &wanted, &look(4_300, 50, &[(B, 40)])), lost);
-        // Said is said: it is not asked again before the city has answered.
+        // The report is binding: A does not become synchronous again before the city has answered.
         assert_eq!(of.ask(&wanted, &look(4_400, 60, &[(A, 60), (B, 50)])), None);
         let next = ReplicationSpec { revision: 2, ..wanted };
         assert_eq!(of.ask(&next, &look(4_500, 60, &[(A, 60), (B, 60)])), Some(Asked::AnyOf(both.clone())));
@@ -271,7 +271,7 @@ mod tests {
             assert_eq!(turn(&mut of, &wanted, &look(at_ms, position, &[(A, at)])), News::default());
         }
         assert_eq!(turn(&mut of, &wanted, &look(1_200, 50, &[(A, 40)])).level, other);
-        // It may be confirmed by now: nobody goes on without it, though it is away.
+        // The city may have confirmed A by now, so commits wait for A although it is disconnected.
         assert_eq!(of.ask(&wanted, &look(20_000, 60, &[])), None);
     }
 
@@ -313,7 +313,7 @@ mod tests {
             );
         }
         assert_eq!(of.said_at(), Some(7));
-        // Asked at once: otherwise it would be called lost and level in turns.
+        // The replica becomes synchronous immediately, or reports would alternate between lost and in sync.
         assert_eq!(
             of.ask(&ReplicationSpec { revision: 8, ..wanted }, &all(60_100)),
             Some(Asked::AnyOf(both.clone()))

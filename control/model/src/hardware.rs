@@ -133,7 +133,7 @@ pub struct FirmwareStore {
     pub epoch: Epoch,
     /// The TPM encrypts its state, with a key that is derived from the project's key. Fixed until the store is reset.
     pub is_encrypted: bool,
-    /// Empty if nothing has been reported yet.
+    /// The store's data; empty if nothing has been reported yet.
     pub contents: StoreContents,
     /// The UEFI variables trust Microsoft's CAs of 2011, but not their successors of 2023.
     #[serde(default, with = "crate::Since::<4>")]

@@ -217,7 +217,7 @@ pub fn count(number: usize, noun: &str) -> String {
 mod tests {
     use super::*;
 
-    /// `v` a voter, `l` a learner, upper case: down for 12 s; `x` a voter that does not answer.
+    /// Builds a city from letters: `v` voter, `l` learner, `x` unresponsive voter; upper case: down for 12 s.
     fn city(nodes: &str) -> Facts {
         let nodes = nodes.char_indices().map(|(at, kind)| NodeFacts {
             name: format!("n{}", at + 1),

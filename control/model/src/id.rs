@@ -37,7 +37,7 @@ impl FromStr for NodeId {
     }
 }
 
-/// The text is not an id of that kind.
+/// Error for text that is not a valid id of the expected kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a {kind} id")]
 pub struct ParseIdError {

@@ -39,7 +39,7 @@ pub struct IscsiExport {
 }
 
 impl IscsiExport {
-    /// A request that leaves the addresses to the city.
+    /// Creates an export whose addresses the city will assign.
     pub fn new(volume: ResourceId, allow: BTreeSet<IpRange>) -> Self {
         Self { volume, allow, external: None, address: None, network: None, inner_address: None }
     }
@@ -128,7 +128,7 @@ impl Chap {
     }
 }
 
-/// Omits the password.
+/// Debug output omits the password.
 impl fmt::Debug for Chap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Chap({:?})", self.user)

@@ -312,7 +312,7 @@ mod tests {
         fn names_are_ordered_and_told_apart_as_their_texts(
             one in "[a-c0-2]([a-b._-]{0,40}[a-b0])?", two in "[a-c0-2]([a-b._-]{0,40}[a-b0])?", cut in 1usize..63,
         ) {
-            // Texts that agree for some way, so that each length of what they share comes up.
+            // Give both texts a common prefix, so that every prefix length is tested.
             let shared: String = one.chars().cycle().take(cut).collect();
             for (one, two) in [(one.clone(), two.clone()), (format!("{shared}a"), format!("{shared}b")), (shared.clone(), format!("{shared}0"))] {
                 let (Ok(first), Ok(second)) = (Name::new(one.clone()), Name::new(two.clone())) else { continue };

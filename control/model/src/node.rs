@@ -142,7 +142,7 @@ pub struct Node {
     /// The drain is for a restart: replicas and database members stay.
     #[serde(default, with = "Since::<4>")]
     pub keeps_data: bool,
-    /// Cleared when the node is marked up.
+    /// Delays the evacuation of the node's VMs. Cleared when the node is marked up.
     #[serde(default, with = "Since::<4>")]
     pub outage_hold: Option<OutageHold>,
     /// The node's uplinks by external network, as last reported.

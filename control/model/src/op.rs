@@ -180,7 +180,7 @@ pub struct Card {
 /// What a VM boots from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Root {
-    /// A file of this server.
+    /// A disk file on this server.
     Local(RootDisk),
     Volume(VolumeDisk),
 }
@@ -418,9 +418,9 @@ pub enum Role {
 /// The members that must have a transaction before its commit is acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Acks {
-    /// The primary suffices.
+    /// A commit needs only the primary.
     Primary,
-    /// The primary and any one of these members. If the set is empty, commits wait.
+    /// A commit needs the primary and any one of these members. If the set is empty, commits wait.
     AnyOf(BTreeSet<NodeId>),
     /// The primary suffices, as long as none of these members has caught up.
     Joining(BTreeSet<NodeId>),

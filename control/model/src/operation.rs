@@ -100,7 +100,7 @@ pub enum OperationError {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationProgress {
     pub done_bytes: u64,
-    /// 0 until the source is open.
+    /// Total size of the data; 0 until the source is open.
     pub total_bytes: u64,
 }
 
@@ -117,7 +117,7 @@ pub enum Work {
 pub struct Workflow {
     /// A code such as `dump_import`.
     pub kind: String,
-    /// `None` for work on the city's servers.
+    /// The owning project; `None` for work on the city's servers.
     pub project: Option<ProjectId>,
     /// The project, or the existing object that the work reads or changes.
     pub subject: Subject,
@@ -278,7 +278,7 @@ pub struct ChangeOperation {
     pub change: OperationChange,
 }
 
-/// A change with an epoch is refused unless the operation runs at that epoch.
+/// A change of an operation. One that names an epoch is refused unless the operation runs at that epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationChange {
     /// Starts the operation. Repeating it changes nothing, except that a failed image copy starts again.

@@ -49,13 +49,13 @@ pub enum CopyContent {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyPlace {
-    /// In the data directory of a server that was removed.
+    /// The copy is in the data directory of a server that was removed.
     FormerServer { node: NodeId, name: Name },
-    /// In the data directory of a server that removes it later, and confirms that.
+    /// The copy is in the data directory of a server that will remove it and confirm the removal.
     Server { node: NodeId, name: Name },
-    /// In a backup folder that no schedule maintains any more.
+    /// The copy is in a backup folder that no schedule maintains any more.
     Folder { node: NodeId, name: Name, path: String },
-    /// Transferred under a treaty.
+    /// The copy was transferred to another city under a treaty.
     City { name: Name },
     /// Downloaded by a user.
     Export { user: String },

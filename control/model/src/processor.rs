@@ -86,7 +86,7 @@ impl Processor {
         Self { machine: self.machine.filter(|_| level >= Level::FOURTH), ..self.clone() }
     }
 
-    /// The model that passes this processor through.
+    /// The guest CPU model that exposes this host processor unchanged.
     pub fn host(&self) -> GuestCpu {
         let accelerator = if self.is_emulated { "tcg" } else { "kvm" };
         GuestCpu::Host(fingerprint([accelerator, &self.model], &self.features))

@@ -42,7 +42,7 @@ pub struct Provider {
 }
 
 impl Provider {
-    /// Returns `None` for an LDAP directory.
+    /// The OpenID issuer's URL; `None` for an LDAP directory.
     pub fn issuer(&self) -> Option<&str> {
         self.urls.first().map(String::as_str).filter(|url| url.starts_with("https://"))
     }

@@ -310,7 +310,7 @@ impl Residency {
     }
 }
 
-/// Data, as a policy sees it.
+/// The properties of data that a residency policy evaluates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Data {
     pub class: DataClass,
@@ -428,7 +428,7 @@ mod tests {
             "clause 1: personal and special data only in the city's own country, the EEA and countries with an \
              adequacy decision"
         );
-        // The people of Manchester are at home there.
+        // A British city may store its own data in the United Kingdom.
         let own = Data { home: country("GB"), ..data };
         assert_eq!(policy.forbids(own, at("GB"), day("2040-01-01")), None);
     }

@@ -295,7 +295,7 @@ pub struct BuiltRoot {
     pub revision: Option<RootRevision>,
     /// When that revision last had the newest versions of all its packages.
     pub checked_at: Timestamp,
-    /// Cleared by the next successful build or check.
+    /// The last failure; cleared by the next successful build or check.
     pub failure: Option<RootFailure>,
 }
 

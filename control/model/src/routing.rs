@@ -94,7 +94,7 @@ pub enum Check {
     /// Only a backend that has left a client without a response gets this request; for the others, accepting
     /// a connection suffices.
     Responds { host: String, path: String },
-    /// A status of 2xx or 3xx counts.
+    /// An HTTP status of 2xx or 3xx counts as healthy.
     Succeeds { host: String, path: String },
 }
 

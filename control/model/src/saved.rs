@@ -102,7 +102,7 @@ pub enum RestoredDetails {
     None,
     Project(SavedProject),
     Image(ImageSettings),
-    /// `owned`: the resources that are deleted with the VM.
+    /// A VM's saved details. `owned` lists the resources that are deleted with it.
     Vm {
         control: SavedVmControl,
         owned: Vec<ResourceKey>,
@@ -118,7 +118,7 @@ fn resource(kind: Kind, id: ResourceId) -> Subject {
 }
 
 impl SavedRecord {
-    /// Returns `None` if the record is not a resource.
+    /// The resource's kind; `None` if the record is not a resource.
     pub fn kind(&self) -> Option<Kind> {
         if let Subject::Resource(key) = self.subject { Some(key.kind) } else { None }
     }

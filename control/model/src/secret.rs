@@ -63,7 +63,7 @@ pub fn key_of_user(user: UserId) -> KeyName {
 /// A record of the state that has secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretHolder {
-    /// Includes the releases of an application, and the VM of a volume in the trash.
+    /// A resource, including an application's releases, and the VM of a volume in the trash.
     Resource(ResourceKey),
     Vm(VmId),
     User(UserId),

@@ -11,7 +11,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// After an administrator requests updates, builds and restarts may begin for this long.
 const REQUESTED_WINDOW_MS: u64 = 2 * HOUR_MS;
 
-/// The defaults are part of the stored format: a snapshot omits settings that equal them.
+/// City-wide settings. Their defaults are part of the stored format: snapshots omit settings that equal them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CitySettings {
     /// How long a node must be down before its VMs restart elsewhere.

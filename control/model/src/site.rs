@@ -113,7 +113,7 @@ pub struct Issued {
     pub not_after: Timestamp,
 }
 
-/// Omits the private key.
+/// Debug output omits the private key.
 impl std::fmt::Debug for Issued {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Issued({:?} until {})", self.issuer, self.not_after.0)
@@ -205,7 +205,7 @@ impl Default for Monitor {
 }
 
 impl Monitor {
-    /// Returns `None` if `statuses` is malformed.
+    /// Parses `statuses` into ranges; `None` if it is malformed.
     pub fn status_ranges(&self) -> Option<Vec<RangeInclusive<u16>>> {
         let status = |text: &str| text.trim().parse().ok().filter(|status| (100..600).contains(status));
         let range = |text: &str| {

@@ -41,7 +41,7 @@ pub struct Person {
     pub subject: String,
     /// The login name, as the directory spells it.
     pub user: String,
-    /// Empty if unknown, like `email`.
+    /// The person's full name; empty if unknown, like `email`.
     pub full_name: String,
     pub email: String,
     /// Those of the person's groups that sites' access rules name, spelled as in those rules.
@@ -71,7 +71,7 @@ pub struct Redirect {
     pub pending: String,
 }
 
-/// Does not implement `Debug`, because it contains secrets.
+/// A router's login request to `scpd`. It contains secrets, so it does not implement `Debug`.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     Methods,

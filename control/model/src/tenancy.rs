@@ -91,7 +91,7 @@ pub struct Project {
     /// Destinations in the servers' networks that the project's guests may reach.
     #[serde(default, with = "Since::<3>")]
     pub egress: BTreeSet<Allowance>,
-    /// Defaults to [`RETENTION_S`](crate::trash::RETENTION_S).
+    /// How long the trash retains entries; defaults to [`RETENTION_S`](crate::trash::RETENTION_S).
     #[serde(default, with = "Since::<3>")]
     pub trash_retention_s: Option<u64>,
 }
@@ -219,7 +219,7 @@ pub struct SecondFactor {
     pub last_step: u64,
     /// Hashes of the recovery codes that are not used yet.
     pub recovery_codes: BTreeSet<Digest>,
-    /// The wrong codes since the last right one, at all nodes.
+    /// Number of wrong codes since the last correct one, counted across all nodes.
     pub wrong_codes: u32,
     pub last_wrong_at: Timestamp,
 }

@@ -64,7 +64,7 @@ pub struct RestoreRequest {
 pub struct VaultRun {
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
-    /// Volumes, databases and states that were saved or restored.
+    /// Number of volumes, databases and states that were saved or restored.
     pub objects: u64,
     /// Bytes transferred over the link.
     pub bytes: u64,
@@ -119,7 +119,7 @@ pub enum VaultChange {
 /// The kind of the operation that fills a lost volume from a generation.
 pub const VAULT_RESTORE_KIND: &str = "vault_restore";
 
-/// The parameters of that operation.
+/// Parameters of the operation that restores a volume from a vault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VaultVolume {
     pub partner: Name,

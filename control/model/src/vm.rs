@@ -44,7 +44,7 @@ pub struct VmSpec {
     pub flavor: Name,
     /// The requested size. A guest that was resized while running keeps its old size until it starts again.
     pub resources: Resources,
-    /// Nil for a blank disk; see [`Self::base_image`].
+    /// The disk's image; the nil id for a blank disk. See [`Self::base_image`].
     pub image: ImageId,
     /// Lines for `authorized_keys`, copied from the keypairs.
     pub ssh_keys: Vec<String>,
@@ -75,7 +75,7 @@ pub struct VmSpec {
 /// Settings for cloud-init, which the guest gets as vendor data. The user data overrides them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestSetup {
-    /// In the format of `crypt(3)`. The guest sets it at the first boot of its disk.
+    /// Hash of root's password in `crypt(3)` format. The guest sets it at the first boot of its disk.
     pub root_password_hash: Option<String>,
     /// The root partition and its file system do not grow with the disk.
     pub keeps_partitions: bool,

@@ -1,4 +1,4 @@
-//! What an owner does to a VM beyond starting and stopping it, and server groups.
+//! VM actions other than start and stop, and server groups.
 //! See [decision 50](../../../docs/decisions/0050-vm-actions-are-desired-state.md).
 //!
 //! ```text
@@ -107,7 +107,7 @@ pub enum VmEvent {
     MigrationStarted {
         to: Name,
     },
-    /// `from` is none if that node has been removed.
+    /// The VM was migrated. `from` is `None` if the source node has been removed.
     Migrated {
         from: Option<Name>,
         to: Name,

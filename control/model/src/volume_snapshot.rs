@@ -74,7 +74,7 @@ pub enum SnapshotReport {
     /// The node is about to take the snapshot. It is recorded first, because replicas remove snapshots that
     /// the state does not list.
     Begin(SnapshotOwner),
-    /// Ignored if the volume has had a newer head.
+    /// The replicas have taken the snapshot. Ignored if the volume has had a newer head.
     Taken {
         head: Epoch,
         holders: BTreeSet<NodeId>,

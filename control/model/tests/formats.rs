@@ -42,7 +42,7 @@ struct Member {
 #[derive(Debug, Clone, PartialEq)]
 struct Type {
     is_enum: bool,
-    /// Its serde attributes.
+    /// The type's serde attributes.
     attributes: String,
     members: Vec<Member>,
 }
@@ -61,7 +61,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
-/// Without the fields that were added after the level `released`: that release's bytes do not change with them.
+/// Lists the fields, except those added after level `released`, which do not change that release's bytes.
 fn fields(fields: &Fields, released: u32) -> Vec<Member> {
     let unreleased: Vec<_> =
         (released + 1..=Level::KNOWN.0).map(|level| format!("Since::<{level}>")).collect();
@@ -81,7 +81,7 @@ fn variant(variant: &syn::Variant, released: u32) -> Member {
     Member { name: text(&variant.ident), shape }
 }
 
-/// The types of a source file that serde reads.
+/// The deserialisable types that a source file declares.
 fn declared(source: &str, released: u32) -> Vec<(String, Type)> {
     let is_read = |attributes: &[Attribute]| attributes.iter().any(|it| text(it).contains("Deserialize"));
     let of_enum = |item: syn::ItemEnum| {
@@ -133,11 +133,11 @@ fn declared_below(dir: &Path, released: u32) -> Vec<(String, Type)> {
     types
 }
 
-/// All that is stored today, as far as the release of level `released` can see it.
+/// All currently stored types, without the fields added after level `released`.
 fn stored(released: u32) -> Types {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let all = ["src", "../state/src"].map(|dir| declared_below(&here.join(dir), released)).concat();
-    // `VmAttachments` is stored by hand, as these two.
+    // `VmAttachments` has a custom encoding that consists of these two types.
     let mut wanted: BTreeSet<String> =
         ROOTS.into_iter().chain(["VmNetwork", "VmDisk"]).map(Into::into).collect();
     let mut types = Types::new();

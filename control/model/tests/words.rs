@@ -35,7 +35,7 @@ proptest! {
         prop_assert_eq!(serde_json::from_str::<Name>(&json).expect("it is read"), name);
     }
 
-    /// A part that does not suffice becomes nothing; sums stop at the largest number. Neither wraps.
+    /// Subtraction saturates at zero and addition at the maximum; neither wraps.
     #[test]
     fn resources_do_not_wrap(a: [u64; 3], b: [u64; 3]) {
         let of = |[vcpus, memory_mib, disk_mib]: [u64; 3]| Resources { vcpus, memory_mib, disk_mib };

@@ -22,7 +22,7 @@ pub fn split_zone(schedule: &str) -> (Option<&str>, &str) {
     split.map_or((None, schedule), |(zone, fields)| (Some(zone), fields))
 }
 
-/// The schedule in this time zone; unchanged without one.
+/// Prefixes a schedule with its time zone, if one is given.
 pub fn in_zone(schedule: &str, zone: Option<&str>) -> String {
     zone.map_or_else(|| schedule.to_owned(), |zone| format!("{ZONE_PREFIX}{zone} {}", split_zone(schedule).1))
 }
@@ -36,7 +36,7 @@ pub struct Offsets {
 }
 
 impl Offsets {
-    /// The local clock's reading. Both values count minutes since 1970.
+    /// Converts a UTC minute to local time. Both count minutes since 1970.
     fn local(self, minute: u64) -> u64 {
         let offset_s = if minute < self.changed_at.0 / MINUTE_MS { self.before_s } else { self.after_s };
         minute.saturating_add_signed(i64::from(offset_s / 60))

@@ -143,7 +143,7 @@ impl Template {
     }
 }
 
-/// The number of web instances follows their load between these bounds.
+/// Autoscaling bounds for the number of web instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scale {
     pub min: u8,
@@ -332,7 +332,7 @@ pub enum HealthKind {
     Process,
 }
 
-/// A directory of an instance that is on a share.
+/// An instance's directory that is stored on a share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     /// The directory's path in the instance: relative to the package, or absolute.
@@ -344,7 +344,7 @@ pub struct Mount {
     pub directory: String,
 }
 
-/// A database that answers at `localhost` in the sandbox.
+/// Connects a database to an application, which reaches it at `localhost` in the sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
     pub database: ResourceId,

@@ -1,4 +1,4 @@
-//! What an agent orders from the application driver, and what the driver reports.
+//! The agent's instructions to the application driver, and the driver's reports.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -73,7 +73,7 @@ impl EnsureInstance {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
-    /// Serves until it is removed.
+    /// Serves requests until the instance is removed.
     Web,
     /// Installs dependencies. It may be repeated.
     Build(Registries),
@@ -158,7 +158,7 @@ pub struct LogLine {
 pub struct LogFilter {
     pub since_us: u64,
     pub lines_max: u64,
-    /// A prefix of the source.
+    /// Selects the lines whose `source` starts with this prefix.
     pub source: Option<String>,
     pub release: Option<u64>,
     pub epoch: Option<u64>,

@@ -60,7 +60,7 @@ pub enum StartCondition {
     Completed,
 }
 
-/// Overrides an image's `HEALTHCHECK`, except where it is empty or 0.
+/// Overrides an image's `HEALTHCHECK`. Fields that are empty or 0 keep the image's value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceCheck {
     /// Starts with `CMD`, `CMD-SHELL` or `NONE`.
@@ -90,7 +90,7 @@ pub enum MountSource {
     Tmpfs,
 }
 
-/// A service as its node sees it now. The state does not store it.
+/// A service's current status on its node. It is not stored in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceFact {
     pub name: Name,

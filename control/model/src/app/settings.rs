@@ -1,4 +1,4 @@
-//! What an administrator sets once for all applications of a city.
+//! City-wide settings for applications, which an administrator sets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -210,7 +210,7 @@ pub struct MacKey {
     pub secret: String,
 }
 
-/// Omits the secret.
+/// Debug output omits the secret.
 impl std::fmt::Debug for MacKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "MacKey({:?})", self.id)

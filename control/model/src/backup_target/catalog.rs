@@ -56,8 +56,8 @@ pub struct BackupDescription {
 /// One full backup of a database, and the logs since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedChain {
-    /// When the chain's full backup started. A later snapshot with the same start contains everything that an
-    /// earlier snapshot does.
+    /// Start of the chain's full backup. Of two snapshots with the same start, the later one contains all
+    /// data of the earlier one.
     pub started_at: Timestamp,
     /// The start of the PITR range.
     pub from: Timestamp,

@@ -1,4 +1,4 @@
-//! The commands of administrators and nodes about a target.
+//! Commands that change a backup target, and nodes' reports about it.
 
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +58,7 @@ pub struct ReportTarget {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetReport {
-    /// `None` means that the node can use the target.
+    /// The node's fault in reaching the target; `None` if it can use the target.
     Reach(Option<TargetFault>),
     Protection(TargetProtection),
     Locks(TargetLocks),
@@ -92,7 +92,7 @@ pub enum RepositoryReport {
         task: RepositoryTask,
         failure: Option<String>,
     },
-    /// `None` means that the repository is intact again.
+    /// Damage found in the repository; `None` if it is intact again.
     Damage(Option<String>),
     Removed {
         locked_until: Option<Timestamp>,

@@ -148,7 +148,7 @@ mod tests {
         Timestamp(START + day * DAY_MS + 2 * HOUR_MS)
     }
 
-    /// The backups that are left if expiry follows each one.
+    /// Makes a backup at each of `times`, applies the retention after each, and returns those that remain.
     fn left(keep: &str, every_ms: u64, times: impl Iterator<Item = Timestamp>) -> Vec<Timestamp> {
         let (retention, mut backups) = (keep.parse::<BackupRetention>().unwrap(), Vec::<RestoreRange>::new());
         for now in times {

@@ -1,4 +1,4 @@
-//! The results of backups, maintenance and proofs.
+//! The results of backups, repository maintenance and test restores.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@ pub struct Amend {
     /// The subject's ETag when the requester read it. The command is refused if the ETag has changed.
     pub tag: Option<u64>,
     pub labels: LabelChanges,
-    /// `None` if only the subject's labels or annotations change. Never another `Amend`.
+    /// The wrapped command, never another `Amend`. `None` if only labels or annotations change.
     #[serde(serialize_with = "Amended::write", deserialize_with = "Amended::read")]
     pub command: Option<Command>,
     /// Even an empty change records the creator of a new object, and the time of its changes.

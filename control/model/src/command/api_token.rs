@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ApiTokenId, Digest, Name, Timestamp, UserId, tenancy::TokenLimits};
 
-/// Refused if the user has another token of that name, or if it is requested with an API token: a token's
-/// holder could otherwise create others that outlive it.
+/// Creates an API token. Refused if the user has another token of that name, or if it is requested with an
+/// API token: a token's holder could otherwise create others that outlive it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateApiToken {
     pub id: ApiTokenId,
@@ -23,7 +23,7 @@ pub struct RevokeApiToken {
     pub id: ApiTokenId,
 }
 
-/// Proposed by the node that receives a request with the token, if the last recorded use is an hour old.
+/// Records a token's use. The node that receives the request proposes it if the last record is an hour old.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordApiTokenUse {
     pub id: ApiTokenId,

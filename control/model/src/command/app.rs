@@ -20,7 +20,7 @@ pub struct CreateArchive {
     pub held_by: NodeId,
 }
 
-/// Refused as stale while something uses the archive.
+/// Deletes an archive. Refused as stale while the archive is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteArchive {
     pub id: ImageId,

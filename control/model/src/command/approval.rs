@@ -40,7 +40,7 @@ pub struct OpenEmergencyAccess {
     pub duration_s: u64,
 }
 
-/// Cannot be undone. Refused while something in the project is protected or locked.
+/// Erases a project irreversibly. Refused while something in it is protected or locked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EraseProject {
     pub id: ProjectId,

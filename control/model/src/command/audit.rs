@@ -75,7 +75,7 @@ pub enum Attempt {
     Login,
     /// A request that the API denied, or that changes no state: its method and path.
     Request(String),
-    /// The [`RecordAccess`] at this index.
+    /// Refers to the [`RecordAccess`] command at this Raft index.
     Access {
         index: u64,
         is_refused: bool,

@@ -11,6 +11,6 @@ pub struct ChangeDirectory {
     pub key: EntryKey,
     /// The version that the proposer read, or none if the entry did not exist. Refused if the state differs.
     pub version: Option<u64>,
-    /// None deletes the entry.
+    /// The new entry; `None` deletes it.
     pub entry: Option<Entry>,
 }

@@ -1,4 +1,4 @@
-//! What a project's guests may reach in the servers' networks.
+//! The command that lets a project's guests reach destinations in the servers' networks.
 
 use std::collections::BTreeSet;
 

@@ -33,7 +33,7 @@ pub struct CreateProject {
     pub quota: Quota,
 }
 
-/// The quota may be set below current usage: nothing is removed, but nothing more is granted.
+/// Sets a project's quota. If it is below current usage, nothing is removed and nothing more is granted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetQuota {
     pub project: ProjectId,

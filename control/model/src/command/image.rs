@@ -1,4 +1,4 @@
-//! Images.
+//! Commands for images.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +7,7 @@ use crate::{
     image::{Checksums, Firmware, ImageContent, ImageSource, Membership, Origin, Pending, Visibility},
 };
 
-/// Proposed by the node that received the image's data, verified it and has it on disk.
+/// Creates an image. Proposed by the node that received its data, verified it and has it on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateImage {
     pub id: ImageId,
@@ -32,7 +32,7 @@ pub struct AssignImage {
     pub wanted: bool,
 }
 
-/// Refused while a VM uses the image.
+/// Deletes an image. Refused while a VM uses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteImage {
     pub id: ImageId,
@@ -60,7 +60,7 @@ pub struct FillImage {
     pub checksums: Option<Checksums>,
 }
 
-/// Applies all changes, or none.
+/// Applies a list of changes to an image atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeImage {
     pub id: ImageId,
@@ -69,16 +69,16 @@ pub struct ChangeImage {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageChange {
-    /// Refused if the new visibility would forbid a node that has a replica of the image.
+    /// Sets the visibility. Refused if the image would then be forbidden on a node that has a replica.
     Visibility(Visibility),
     Protected(bool),
     Deactivated(bool),
     MinDiskMib(u64),
     MinMemoryMib(u64),
-    /// `None` stops sharing the image with the project.
+    /// Shares the image with a project; `None` stops sharing it.
     Member(ProjectId, Option<Membership>),
     Source(ImageSource),
-    /// Refused as stale unless the image is in the state `from`.
+    /// Changes the state of an image without data. Refused as stale unless that state is `from`.
     Progress {
         from: Pending,
         to: Pending,

@@ -49,7 +49,7 @@ pub struct SealSecrets {
 /// when the city has another CA than `replaces`, and like a forced `RemoveNode` when the stolen node cannot be removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplaceAuthority {
-    /// Certificates are in PEM.
+    /// Certificate of the CA being replaced. All certificates here are in PEM.
     pub replaces: String,
     pub certificate: String,
     /// The new CA's key, certified by the CA that it replaces.

@@ -76,7 +76,7 @@ pub struct DrainNode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldEvacuation {
     pub node: NodeId,
-    /// 0 ends the hold.
+    /// Duration of the delay; 0 ends it.
     pub duration_ms: u64,
 }
 

@@ -7,8 +7,8 @@ use crate::{
     residency::{DataClass, DataRules, LegalBasis},
 };
 
-/// Refused while any of the project's data is where the new rules forbid it, unless that data is moved first.
-/// The rules then take effect when nothing violates them any more.
+/// Sets a project's data rules. Refused while any of its data is where they forbid it, unless that data is
+/// moved first. The rules then take effect when nothing violates them any more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDataRules {
     pub project: ProjectId,

@@ -1,4 +1,4 @@
-//! Resources of every kind.
+//! Commands that create, change, delete and place resources.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,8 @@ pub struct CreateResource {
     pub spec: Spec,
 }
 
-/// Refused as stale if the resource has changed since `basis`. Values that were assigned earlier are
-/// retained.
+/// Replaces a resource's spec. Refused as stale if the resource has changed since `basis`. Values that were
+/// assigned earlier are retained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeResource {
     pub id: ResourceId,
@@ -27,7 +27,7 @@ pub struct ChangeResource {
     pub spec: Spec,
 }
 
-/// Refused while another resource uses this one.
+/// Deletes a resource. Refused while another resource uses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteResource {
     pub key: ResourceKey,
@@ -48,7 +48,7 @@ pub struct AssignReplica {
     pub volume: ResourceId,
     pub node: NodeId,
     pub wanted: bool,
-    /// The revision that the decision was made for.
+    /// The volume's revision on which the scheduler based this command.
     pub basis: u64,
 }
 
@@ -59,7 +59,7 @@ pub struct AssignMember {
     pub database: ResourceId,
     pub node: NodeId,
     pub wanted: bool,
-    /// The revision that the decision was made for.
+    /// The database's revision on which the scheduler based this command.
     pub basis: u64,
 }
 

@@ -15,7 +15,7 @@ pub struct EndSession {
     pub expires_at: Timestamp,
 }
 
-/// Refused when the secret has a length outside [`TotpSecret::BYTES`].
+/// Sets a user's TOTP secret. Refused if its length is outside [`TotpSecret::BYTES`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTotp {
     pub user: UserId,

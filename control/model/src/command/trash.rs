@@ -11,7 +11,7 @@ pub struct MoveToTrash {
     pub subject: Subject,
 }
 
-/// Atomic. Refused if the name is taken or the quota does not suffice.
+/// Restores a trash entry atomically. Refused if the name is taken or the quota does not suffice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreFromTrash {
     pub subject: Subject,
@@ -28,7 +28,7 @@ pub struct PurgeFromTrash {
     pub basis: Option<u64>,
 }
 
-/// Applies to later deletions. 0 switches the project's trash off.
+/// Sets how long a project's trash retains later deletions. 0 switches the trash off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTrashRetention {
     pub project: ProjectId,
@@ -46,6 +46,6 @@ pub struct SetProtection {
 pub struct SetDormant {
     pub database: ResourceId,
     pub is_dormant: bool,
-    /// The revision that the decision was made for.
+    /// The database's revision on which the scheduler based this command.
     pub basis: u64,
 }

@@ -1,4 +1,4 @@
-//! Snapshots of VMs, and the other way to give up acknowledged writes: accepting a damaged replica.
+//! Commands that record and revert to VM snapshots, and that accept a damaged replica.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,7 @@ pub fn built_in() -> impl Iterator<Item = &'static str> {
     BUILT_IN.split_whitespace()
 }
 
-/// `added` holds the extensions that an administrator has allowed in addition.
+/// Whether an extension is allowed by default or is in `added`, the administrator's additions.
 pub fn is_allowed(extension: &Name, added: &BTreeSet<Name>) -> bool {
     added.contains(extension) || built_in().any(|name| name == extension.as_str())
 }

@@ -1,4 +1,4 @@
-//! Major upgrades of a database, and the way back.
+//! Major version upgrades of a database, and their reverts.
 //!
 //! ```text
 //!   Rehearsing ─▶ Ready ─▶ Converting ─▶ Resyncing ─▶ Done          clients wait from Converting until a replica is in sync

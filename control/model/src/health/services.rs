@@ -25,7 +25,7 @@ impl ServiceFacts {
     }
 }
 
-/// Clauses such as `1 of 4 applications is down`.
+/// Describes the failing services in clauses such as `1 of 4 applications is down`.
 pub(super) fn problems(kinds: &[ServiceFacts]) -> Vec<String> {
     let part = |number: usize, kind: &ServiceFacts| format!("{number} of {}", count(kind.total(), kind.noun));
     let down = kinds.iter().filter(|kind| kind.down > 0);
@@ -35,7 +35,7 @@ pub(super) fn problems(kinds: &[ServiceFacts]) -> Vec<String> {
         .collect()
 }
 
-/// Sentences such as `2 databases and 1 VM work. `, each with a space after it.
+/// Summarises the services in sentences such as `2 databases and 1 VM work. `, each followed by a space.
 pub(super) fn summary(kinds: &[ServiceFacts]) -> String {
     let sentence = |number: fn(&ServiceFacts) -> usize, singular: &str, plural: &str| {
         let present = kinds.iter().filter(|kind| number(kind) > 0);

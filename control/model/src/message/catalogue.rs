@@ -26,7 +26,7 @@ macro_rules! catalogue {
 }
 
 catalogue! {
-    // Any field.
+    // Validation errors that apply to any field.
     required() = "is needed";
     too_long(bytes, limit) = "has {bytes} bytes, at most {limit} fit";
     out_of_range(value, min, max) = "{value} is not within {min} to {max}";

@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 pub use self::catalogue::*;
 use crate::{Rejection, rejection::RejectionKind};
 
-/// A message has no `Display`, so that its wording cannot slip into a stored string.
+/// A message code with parameters. It has no `Display`, so its wording cannot slip into a stored string.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     pub code: String,
-    /// Names, numbers and the output of programs.
+    /// Values for the template's placeholders: names, numbers and the output of programs.
     pub parameters: BTreeMap<String, String>,
 }
 
 impl Message {
-    /// A message that this release has no fitting template for is shown as its code and its parameters.
+    /// Renders the message in English; without a matching template, as its code and parameters.
     pub fn english(&self) -> String {
         self.filled_template().unwrap_or_else(|| {
             let parameters = self.parameters.iter().map(|(name, value)| format!(", {name}: {value}"));

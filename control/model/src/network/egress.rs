@@ -36,13 +36,13 @@ pub struct Allowance {
     pub protocol: Protocol,
 }
 
-/// What a server enforces for one project.
+/// The egress rules and limits that a server enforces for one project.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenant {
     /// The project's routers on this server.
     pub routers: BTreeSet<NetNumber>,
     pub allowed: BTreeSet<Allowance>,
-    /// Tracked connections in each direction.
+    /// Maximum number of tracked connections in each direction.
     pub connections_max: u32,
 }
 

@@ -32,7 +32,7 @@ pub struct ExternalNetwork {
 }
 
 impl ExternalNetwork {
-    /// A range with no optional setting.
+    /// Creates an external network for `range`, with default settings.
     pub fn new(range: IpRange) -> Self {
         Self {
             range,
@@ -48,7 +48,7 @@ impl ExternalNetwork {
 /// A broadcast domain of one project, which spans the nodes of its ports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// Assigned in `apply`.
+    /// The network's city-wide number, assigned in `apply`.
     pub number: Option<NetNumber>,
     /// No port of a disabled network passes traffic.
     #[serde(default, with = "Since::<3>")]
@@ -75,7 +75,7 @@ pub struct Subnet {
 /// Connects networks to each other and to the outside.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Router {
-    /// Assigned in `apply`.
+    /// The router's city-wide number, assigned in `apply`.
     pub number: Option<NetNumber>,
     pub networks: BTreeSet<ResourceId>,
     pub has_way_out: bool,
@@ -154,7 +154,7 @@ pub struct FloatingIp {
 }
 
 impl FloatingIp {
-    /// A free address of an external network that leads nowhere.
+    /// Requests any free address of an external network, without a destination.
     pub fn of_network(external: ResourceId) -> Self {
         Self { external, address: None, port: None, forwards: BTreeSet::new(), fixed_address: None }
     }
@@ -198,10 +198,10 @@ pub enum Public {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewPort {
-    /// `None` means the project's own network.
+    /// The port's network; `None` for the project's own network.
     pub network: Option<ResourceId>,
     pub addresses: BTreeSet<IpAddr>,
-    /// `None` means the project's `default` group.
+    /// The port's security groups; `None` for the project's `default` group.
     pub groups: Option<BTreeSet<ResourceId>>,
     #[serde(default, with = "crate::Since::<3>")]
     pub id: NewPortId,

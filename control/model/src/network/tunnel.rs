@@ -28,7 +28,7 @@ pub enum TunnelEncryption {
 impl TunnelEncryption {
     /// The MTU of tenant networks, between servers with addresses of this family.
     pub fn guest_mtu(self, server: IpAddr) -> u32 {
-        // IP, UDP, VXLAN and the inner Ethernet header.
+        // Subtract the IP, UDP, VXLAN and inner Ethernet headers.
         self.underlay_mtu(server) - ip_header(server) - 30
     }
 
@@ -36,7 +36,7 @@ impl TunnelEncryption {
     pub fn underlay_mtu(self, server: IpAddr) -> u32 {
         match self {
             Self::Off | Self::Undecided => ETHERNET_MTU,
-            // IP, UDP, and WireGuard's header and tag.
+            // Subtract the IP and UDP headers, and WireGuard's header and tag.
             Self::On => ETHERNET_MTU - ip_header(server) - 40,
         }
     }
@@ -64,7 +64,7 @@ pub enum TunnelBackEnd {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTunnels {
     pub back_end: TunnelBackEnd,
-    /// `None` if the node cannot encrypt.
+    /// The node's public key; `None` if it cannot encrypt.
     pub key: Option<WireGuardKey>,
     /// The node has applied [`TunnelEncryption::On`]: it sends and accepts no tenant traffic in clear text.
     pub blocks_clear_text: bool,

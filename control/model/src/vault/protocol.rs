@@ -1,4 +1,4 @@
-//! What a city can request of its vault in a partner city. No request destroys a backup before its retention ends.
+//! A city's requests to its vault in a partner city. No request destroys a backup before its retention ends.
 //!
 //! These types are the format between two cities, which may run different releases: new variants go last.
 
@@ -57,7 +57,7 @@ pub enum VaultRequest {
     Get(Piece),
     /// Makes a backup visible. Sent after all of its pieces are stored.
     Commit(Record),
-    /// Release 0.3 does not know this request.
+    /// A request for a restic repository's files. Release 0.3 does not support it.
     Repository(RepositoryRequest),
 }
 

@@ -93,7 +93,7 @@ pub struct RepositoryFile {
 }
 
 impl RepositoryFile {
-    /// Accepts only the exact text of a file.
+    /// Parses a file's path in the target. Accepts only the canonical spelling.
     pub fn parse(path: &str) -> Option<Self> {
         let (repository, rest) = RepositoryName::split(path)?;
         let file = match rest.split_once('/') {
@@ -153,7 +153,7 @@ pub enum RepositoryRequest {
     SetLockPeriod { seconds: u64 },
     /// Lists one page of files, sorted by name.
     List { repository: RepositoryName, kind: FileKind, view: View, after: Option<Digest> },
-    /// Returns at most [`CHUNK_BYTES`](super::CHUNK_BYTES).
+    /// Reads at most [`CHUNK_BYTES`](super::CHUNK_BYTES) of a file.
     Read { file: RepositoryFile, view: View, offset: u64, length: u64 },
     /// Stages any part of a file but the last, in any order.
     Stage(FilePart),
@@ -185,12 +185,12 @@ impl RepositoryRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepositoryReply {
     Done,
-    /// `next` is the `after` of the next page, if there is one.
+    /// One page of a listing. Pass `next`, if set, as `after` to get the next page.
     Page {
         files: Vec<FileEntry>,
         next: Option<Digest>,
     },
-    /// `size` is that of the complete file.
+    /// A part of a file; `size` is the size of the complete file.
     Part {
         size: u64,
         bytes: Bytes,

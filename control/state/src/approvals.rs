@@ -417,7 +417,7 @@ impl State {
     }
 }
 
-/// The command inside an amendment.
+/// Unwraps the command inside an `Amend`.
 pub(crate) fn unamended(command: &Command) -> &Command {
     match command {
         Command::Amend(amend) => amend.command.as_ref().unwrap_or(command),

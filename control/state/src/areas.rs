@@ -62,7 +62,7 @@ impl TenancyTables {
     }
 }
 
-/// VMs, and what they are made of.
+/// Tables of VMs, and of the objects that VMs are created from.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ComputeTables {
     pub flavors: OrdMap<FlavorId, Flavor>,

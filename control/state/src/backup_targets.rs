@@ -138,7 +138,7 @@ impl State {
             .is_some_and(|it| it.all().any(|it| !it.policy.clauses.is_empty()))
     }
 
-    /// The project's own data, and that of other projects' images under its volumes.
+    /// The owners of the data in a project's backup: the project, and the owners of its volumes' base images.
     fn parts_of_project(&self, project: ProjectId) -> Vec<Part> {
         let volumes = self.resources_in(project, Kind::Volume);
         let parts = volumes.flat_map(|it| self.parts_of_subject(Subject::Resource(it.key())));

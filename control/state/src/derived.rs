@@ -1,5 +1,5 @@
-//! What follows from the tables: indices and sums. Kept up to date by `apply`, recounted by a
-//! restored snapshot and by [`crate::invariants`].
+//! Indexes and totals derived from the tables. `apply` maintains them; a snapshot restore and
+//! [`crate::invariants`] recompute them.
 
 use imbl::{OrdMap, OrdSet};
 use scp_model::{
@@ -21,7 +21,7 @@ pub struct Derived {
     pub usage: OrdMap<ProjectId, Usage>,
     /// Resources allocated on each node, for placements and for unfulfilled evictions. One entry per node.
     pub allocated: OrdMap<NodeId, Resources>,
-    /// The part of that allocation on disks that were added for volumes, in MiB; no entry means none.
+    /// Space allocated on each disk that was added for volumes, in MiB; no entry means none.
     pub on_disks: OrdMap<(NodeId, DiskId), u64>,
     /// The [memory overhead](crate::overhead) of the units on each node that has any.
     pub overhead_mib: OrdMap<NodeId, u64>,

@@ -29,7 +29,7 @@ use crate::{State, derived, level, limits};
 
 type Verdict = Result<(), String>;
 
-/// Checks everything. Linear in the size of the state.
+/// Checks all invariants. Linear in the size of the state.
 pub fn check(state: &State) -> Verdict {
     tables_are_sound(state)?;
     ring_and_requests_are_whole(state)

@@ -21,7 +21,7 @@ fn is_encrypted(resource: &Resource) -> bool {
 }
 
 impl State {
-    /// Returns `None` if the volume is not encrypted.
+    /// Names a volume's encryption key; `None` if the volume is not encrypted.
     pub fn key_of_volume(&self, id: ResourceId) -> Option<KeyName> {
         let volume = self.resources.get(&ResourceKey { kind: Kind::Volume, id })?;
         Some(KeyName { project: volume.project.filter(|_| is_encrypted(volume))?, resource: id })

@@ -15,7 +15,7 @@ use scp_model::{
 
 use crate::{State, limits::OUTSIDE_COPIES_MAX, residency::Part};
 
-/// Queries.
+/// Queries of outside copies.
 impl State {
     /// The copies whose erasure nobody has confirmed, with their numbers.
     pub fn outside_copies(&self) -> impl Iterator<Item = (u64, &OutsideCopy)> {
@@ -76,7 +76,7 @@ impl State {
     }
 }
 
-/// Changes.
+/// Changes to the register of outside copies.
 impl State {
     fn add_outside(&mut self, copy: OutsideCopy) {
         if self.level < Level::THIRD {

@@ -62,7 +62,7 @@ impl State {
     }
 }
 
-/// Nodes.
+/// Queries about nodes.
 impl State {
     /// Why the node cannot be removed yet: it has data or workloads, or has yet to remove some. `None` if it
     /// can.
@@ -170,7 +170,7 @@ impl State {
     }
 }
 
-/// Tenancy.
+/// Queries about departments, projects and users.
 impl State {
     pub fn find_department(&self, name_or_id: &str) -> Option<&Department> {
         let by_id = DepartmentId::from_str(name_or_id).ok().and_then(|id| self.tenancy.departments.get(&id));
@@ -182,7 +182,7 @@ impl State {
         })
     }
 
-    /// A project of a department.
+    /// Finds a department's project by name or id.
     pub fn find_project(&self, department: DepartmentId, name_or_id: &str) -> Option<&Project> {
         let by_id = ProjectId::from_str(name_or_id).ok().and_then(|id| self.tenancy.projects.get(&id));
         let by_id = by_id.filter(|project| project.department == department);
@@ -231,7 +231,7 @@ impl State {
     }
 }
 
-/// API tokens.
+/// Queries about API tokens.
 impl State {
     pub fn api_tokens_of(&self, user: UserId) -> impl Iterator<Item = &ApiToken> {
         let scope = NameScope::ApiTokens(user);
@@ -250,7 +250,7 @@ pub fn use_is_due(token: &ApiToken, now: Timestamp) -> bool {
     token.used_at.is_none_or(|used| used.plus_ms(API_TOKEN_USE_EVERY_MS) <= now)
 }
 
-/// Flavors, images, VMs.
+/// Queries about flavors, images and VMs.
 impl State {
     pub fn find_flavor(&self, name_or_id: &str) -> Option<&Flavor> {
         let by_id = FlavorId::from_str(name_or_id).ok().and_then(|id| self.compute.flavors.get(&id));
@@ -329,7 +329,7 @@ impl State {
     }
 }
 
-/// Names, events.
+/// Queries about names and events.
 impl State {
     /// Looks up the object that has this name in the scope.
     pub fn named(&self, scope: NameScope, name: &str) -> Option<Subject> {

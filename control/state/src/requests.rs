@@ -97,7 +97,7 @@ mod tests {
         let more = 10;
         let id = |at: usize| RequestId::from_u128((at as u128).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         for at in 0..REQUESTS_MAX + more {
-            // Not every index is a request's.
+            // Leave gaps, because not every Raft index belongs to a request.
             let answer = Answer { index: 3 * at as u64, result: Ok(()) };
             assert!(requests.remember(id(at), answer));
         }

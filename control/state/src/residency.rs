@@ -70,7 +70,7 @@ impl State {
         Some(Part { project: image.project, class: class.and(class.max(least)) })
     }
 
-    /// The parts of a requested volume, whether or not it exists yet.
+    /// The owners and classes of a volume's data, whether or not the volume exists yet.
     pub(crate) fn volume_parts(&self, project: ProjectId, id: ResourceId, volume: &Volume) -> Vec<Part> {
         let own = self.class_of(Subject::Resource(ResourceKey { kind: Kind::Volume, id }));
         let deleted = || Some(self.resources.get(&ResourceKey { kind: Kind::Volume, id })?.deleted_vm()?.id);

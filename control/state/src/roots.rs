@@ -42,7 +42,7 @@ pub enum UpdateObstacle {
 /// An application's or a database's use of a root file system.
 struct RootUse<'a> {
     root: RootSpec,
-    /// `None` if a database uses the root.
+    /// The application's program; `None` if a database uses the root.
     program: Option<&'a Program>,
     /// When the application or database last requested the root.
     since: Timestamp,

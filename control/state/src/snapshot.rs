@@ -450,10 +450,10 @@ mod tests {
 
     use super::*;
 
-    /// Behind the row's length and its variant.
+    /// Offset of the head row's index, after the row's length and variant tag.
     const HEAD_INDEX_AT: usize = 5;
 
-    /// Whole and well signed, and yet not what a state can be: from a peer that lies.
+    /// The golden snapshot with one byte replaced and valid checksums, as a malicious peer could send it.
     fn with_byte(at: usize, byte: u8) -> Vec<u8> {
         let golden = include_bytes!("../tests/formats/snapshot-v1.bin");
         let (_, payload, _) =
@@ -489,7 +489,7 @@ mod tests {
 
     #[test]
     fn one_that_is_forged_well_gets_through_so_the_property_is_not_about_checksums() {
-        // The first byte of the head's index: 1 to 250 are the index itself.
+        // Vary the first byte of the head row's index. As a varint, 1 to 250 encode themselves.
         let at = (0..250u8).filter(|byte| State::from_bytes(&with_byte(HEAD_INDEX_AT, *byte)).is_ok());
         assert!(at.count() > 10);
     }

@@ -47,7 +47,7 @@ impl State {
         }
     }
 
-    /// The data that a schedule saves: its volumes or, if it has none, whatever its project may get.
+    /// The data that a schedule backs up: that of its volumes or, if it has none, any data of its project.
     fn parts_of_schedule(&self, project: Option<ProjectId>, schedule: &BackupSchedule) -> Vec<Part> {
         let volumes = self.volumes_to_save(project, schedule);
         let parts: Vec<Part> =

@@ -1,4 +1,4 @@
-//! Queries of the [trash](scp_model::trash): what is in it, and what it takes of the nodes.
+//! Queries of the [trash](scp_model::trash): its entries, and the node capacity that they use.
 
 use scp_model::{
     DiskId, Kind, Level, NodeId, ProjectId, ResourceId, ResourceKey, Resources, Subject, Timestamp, Unit,
@@ -12,7 +12,7 @@ use crate::{State, apply::root_volume_id, derived};
 #[derive(Debug, Clone, Copy)]
 pub struct TrashedCopy<'a> {
     pub entry: &'a Resource,
-    /// `None` for the system disk.
+    /// The disk that holds the replica; `None` for the system disk.
     pub disk: Option<DiskId>,
     pub takes: Resources,
 }

@@ -118,7 +118,7 @@ pub trait Signatory {
     fn verify(&self, party: &Party, signed: &Signed, text: &str) -> Result<(), String>;
 }
 
-/// A treaty for another city to accept.
+/// Writes and signs a treaty for another city to accept.
 pub fn offer(terms: TreatyTerms, controller: &str, signer: &dyn Signatory) -> String {
     let terms = Terms {
         with: terms.with,

@@ -228,7 +228,7 @@ impl Change<'_> {
         }
     }
 
-    /// An application in the trash has its releases, and no instances. One that is restored starts its live release.
+    /// Handles an application entering the trash (releases stay, instances end) or leaving it (the live release starts).
     pub(super) fn settle_app_in_trash(&mut self, id: ResourceId) {
         if !self.state.is_trashed(Subject::Resource(key_of(id))) {
             return self.change_app(id);

@@ -191,7 +191,7 @@ impl Effect for DecideApproval {
             }
             let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
             match approval.is_emergency && (is_own || is_recent) {
-                // The approval ends, but is still reported.
+                // End the approval, but keep its record so that it is still reported.
                 true => {
                     approval.expires_at = approval.expires_at.min(now);
                     change.state.tenancy.approvals.insert(number, approval)

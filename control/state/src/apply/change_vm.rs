@@ -55,7 +55,7 @@ impl Effect for ChangeVm {
     }
 }
 
-/// Renaming.
+/// Renaming a VM.
 impl Change<'_> {
     fn rename_vm(&mut self, id: VmId, name: &Name) -> Verdict {
         let spec = self.state.known_vm(id)?.spec.clone();
@@ -81,7 +81,7 @@ impl Change<'_> {
     }
 }
 
-/// Resizing.
+/// Resizing a VM.
 impl Change<'_> {
     pub(super) fn resize_vm(&mut self, id: VmId, size: &VmSize) -> Verdict {
         let vm = self.state.known_vm(id)?.clone();

@@ -85,7 +85,7 @@ pub(super) struct QuotaRow {
 }
 
 impl QuotaRow {
-    /// Usage may be above the limit, because a quota may be set below the current usage.
+    /// Checks a request against the limit. Usage may already exceed it, because a quota can be lowered.
     pub(super) fn check(self) -> Verdict {
         let Self { resource, limit, used, asked } = self;
         let fits = used.saturating_add(asked) <= limit;

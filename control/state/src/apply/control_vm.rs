@@ -251,7 +251,7 @@ impl Change<'_> {
         self.control(vm.id).resize.take().ok_or_else(|| wrong_state(vm, "not being resized"))
     }
 
-    /// Gives the VM these processors and this memory now. Its disk stays.
+    /// Applies the vCPUs and memory of `size`, restarting a running guest if needed. The disk is unchanged.
     fn restart_with(&mut self, vm: &Vm, size: &VmSize, task: VmTask) -> Verdict {
         // A paused guest cannot shut down.
         self.state.is_not_paused(vm.id)?;

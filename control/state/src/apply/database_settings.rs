@@ -1,4 +1,4 @@
-//! The city's allow list of extensions, and whose turn it is to restart. Members get a new order only with a new revision.
+//! The extension allow list, and the restart order of database members. Members see changes only with a new revision.
 
 use scp_model::{
     EventKind, Rejection, ResourceId, Subject,

@@ -1,4 +1,4 @@
-//! Departments.
+//! Applies the commands for departments.
 
 use scp_model::{
     EventKind, Name, ProjectId, Rejection, Subject,

@@ -1,4 +1,4 @@
-//! What a project's guests may reach in the servers' networks.
+//! Changes the destinations that a project's guests may reach in the servers' networks.
 
 use scp_model::{EventKind, Subject, command::ChangeEgress};
 

@@ -1,4 +1,4 @@
-//! Flavors.
+//! Applies the commands for flavors.
 
 use scp_model::{
     EventKind, Rejection, Subject,
@@ -41,7 +41,7 @@ fn is_as_asked(flavor: &Flavor, asked: &CreateFlavor) -> bool {
 }
 
 impl Effect for DeleteFlavor {
-    /// Always allowed: VMs have copies of the flavor's values.
+    /// A flavor can always be deleted, because VMs have copies of its values.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Flavor(self.id);
         let Some(flavor) = change.state.compute.flavors.remove(&self.id) else {

@@ -93,7 +93,7 @@ impl Change<'_> {
         }
     }
 
-    /// Gives the VM a spec with other images, and updates what is counted by image.
+    /// Replaces the VM's spec with one that uses other images, and updates the images' usage counts.
     pub(super) fn replace_spec(&mut self, vm: &Vm, spec: VmSpec) {
         let unit = Unit::Vm(vm.id);
         let node = self.state.compute.vms.get(&vm.id).and_then(Vm::node);

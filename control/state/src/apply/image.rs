@@ -1,4 +1,4 @@
-//! Images.
+//! Applies the commands for images.
 
 use scp_model::{
     EventKind, ImageId, Name, NodeId, ProjectId, Rejection, Subject,
@@ -184,7 +184,7 @@ impl State {
 }
 
 impl Change<'_> {
-    /// Removes a deleted image unless something still needs it: the trash, or what was restored from there.
+    /// Removes a deleted image unless an object in the trash, or one restored from it, still needs the image.
     pub(super) fn release_image(&mut self, id: ImageId) {
         let image = self.state.compute.images.get(&id);
         if image.is_some_and(|image| image.is_deleted && !self.state.is_image_used(id)) {

@@ -54,7 +54,7 @@ impl Effect for CreateKeypair {
 }
 
 impl Effect for DeleteKeypair {
-    /// Always allowed: VMs have copies of the key.
+    /// A keypair can always be deleted, because VMs have copies of the key.
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::Keypair(self.id);
         let Some(keypair) = change.state.tenancy.keypairs.remove(&self.id) else {

@@ -138,7 +138,7 @@ fn updated(
 }
 
 impl State {
-    /// A copy of the record, if the operation runs at that epoch.
+    /// Returns a copy of the operation's record; refused unless the operation runs at `epoch`.
     pub(super) fn operation_at(&self, id: OperationId, epoch: Epoch) -> Result<Operation, Rejection> {
         match self.operations.running.get(&id) {
             Some(operation) if operation.epoch == epoch => Ok(Operation::clone(operation)),
@@ -326,7 +326,7 @@ impl Change<'_> {
         }
     }
 
-    /// Returns whether the object is gone, or is being deleted.
+    /// Deletes an object that an operation created. Returns whether it is gone or being deleted.
     fn delete_created(&mut self, subject: Subject) -> bool {
         let deleted = match subject {
             Subject::Image(id) => {

@@ -63,7 +63,7 @@ impl Change<'_> {
         StepDatabase { database, step: DatabaseStep::Cancel }.apply(self)
     }
 
-    /// The database has its new version, so its operation can no longer be cancelled.
+    /// Makes the upgrade's operation irreversible, because the database now has its new version.
     pub(super) fn publish_upgrade(&mut self, database: ResourceId) {
         let found = self.state.operations.running.values().find(|it| it.upgraded == Some(database)).cloned();
         if let Some(operation) = found {

@@ -1,4 +1,4 @@
-//! What a rebuild records for the recovery of its lost objects, and the recovery's own steps.
+//! Records the information needed to recover a rebuilt city's lost objects, and applies the recovery's steps.
 
 use std::sync::Arc;
 

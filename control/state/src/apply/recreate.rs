@@ -248,7 +248,7 @@ impl Change<'_> {
             let Ok(part) = self.state.known_resource(*key) else { continue };
             self.replace_resource(Resource { made_for: Some(id), ..Resource::clone(&part) });
         }
-        // Otherwise the VM would get a port in the project's own network.
+        // Record a missing port, or the VM would get a new one in the project's own network.
         let has_no_port = self.state.ports_of(id).next().is_none();
         if let Some(own) = self.state.compute.vms.get_mut(&id).map(|it| &mut it.control) {
             let disks = control.devices.iter().filter(|it| it.kind == Kind::Volume);

@@ -363,7 +363,7 @@ impl Change<'_> {
     }
 }
 
-/// A resource as a guest sees it.
+/// A disk or port that is attached to a guest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Device {
     vm: VmId,

@@ -1,4 +1,4 @@
-//! Records what a node reports of a root that it has built, or checked for updates.
+//! Records a node's report about building a root file system, or checking it for updates.
 
 use scp_model::{
     NodeId,

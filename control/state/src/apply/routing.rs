@@ -1,4 +1,4 @@
-//! Which node serves a share or an exported volume, and which answers at the router's floating IP.
+//! Assigns the node that serves a share or an exported volume, and the node that holds the router's floating IP.
 
 use scp_model::{
     EventKind, Kind, Name, NodeId, ResourceId, ResourceKey, Subject, Unit,

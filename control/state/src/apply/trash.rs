@@ -247,7 +247,7 @@ impl Change<'_> {
         self.trash_event(subject, TrashEvent::Entered { expires_at });
     }
 
-    /// Stops or starts what serves a resource that has entered or left the trash. A new kind adds its arm here.
+    /// Stops or starts the processes of a resource that has entered or left the trash. A new kind adds its arm here.
     pub(super) fn settle_processes(&mut self, key: ResourceKey) {
         match key.kind {
             Kind::Volume => {
@@ -310,7 +310,7 @@ impl Change<'_> {
         before.images().for_each(|image| self.release_image(image));
     }
 
-    /// Deletes an entry for good.
+    /// Permanently deletes a trash entry.
     pub(super) fn purge(&mut self, key: ResourceKey, reason: PurgeReason) {
         // The entry may be gone already: a purged volume is removed with the last user of its snapshot.
         let Some(entry) = self.state.resources.get(&key).cloned() else { return };

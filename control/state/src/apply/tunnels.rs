@@ -1,4 +1,4 @@
-//! The encryption of tunnels, and what nodes report about theirs.
+//! Switches tunnel encryption, and records the nodes' tunnel reports.
 
 use scp_model::{
     EventKind, NodeId, Rejection, Subject,

@@ -47,7 +47,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Ties the reverts together: if one volume cannot keep its contents, none does.
+    /// Links the volumes' reverts: if one can no longer be cancelled, none can.
     pub(super) fn join_reverts(&mut self, volumes: &BTreeSet<ResourceId>) {
         if volumes.iter().any(|it| self.state.revert_of(*it).is_none_or(|it| it.is_checked)) {
             volumes.iter().for_each(|it| self.mark_checked(*it));
@@ -127,7 +127,7 @@ impl Change<'_> {
         }
     }
 
-    /// To be called when a volume has given up its head and its replicas.
+    /// Drops a volume's snapshots. Call it after the volume's head and replicas are removed.
     pub(super) fn forget_snapshots(&mut self, volume: ResourceId) {
         let status = self.revert_status(volume);
         (status.snapshots, status.revert_fault) = (Vec::new(), None);

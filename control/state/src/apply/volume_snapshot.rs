@@ -177,7 +177,7 @@ impl Change<'_> {
         }
     }
 
-    /// To be called after an image has changed or has been removed.
+    /// Updates the snapshots of an image's source volume. Call it after the image is changed or removed.
     pub(super) fn settle_source(&mut self, source: Option<ImageSource>) {
         if let Some(source) = source {
             self.settle_snapshots(source.volume);

@@ -1,4 +1,4 @@
-//! What the state knows about the audit log beside the chain's head, from level 3 on.
+//! The audit log's metadata in the state, other than the head of the hash chain. Stored from level 3 on.
 
 use std::collections::BTreeMap;
 

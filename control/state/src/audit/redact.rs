@@ -28,7 +28,7 @@ use scp_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-/// The start of a text that stands for a secret.
+/// Prefix of the digest that replaces a secret.
 pub const DIGEST_PREFIX: &str = "digest:";
 /// Digest length, 128 bits: a request with very many short values must still fit an audit file's frame.
 const DIGEST_DIGITS: usize = 32;
@@ -149,7 +149,7 @@ pub(super) struct Digester {
 }
 
 impl Digester {
-    /// The command with digests, if it is of a kind that has any.
+    /// Returns the command with digests in place of its secrets; `None` if its kind has no secrets.
     pub(super) fn command(self, command: &Command) -> Option<Command> {
         fn changed<T: Clone>(value: &T, change: impl FnOnce(&mut T)) -> T {
             let mut value = value.clone();
@@ -242,7 +242,7 @@ impl Digester {
         }
     }
 
-    /// From level 4 on, the URL's destination stays readable.
+    /// Redacts a URL. From level 4 on, its destination stays readable.
     fn url(self, url: &mut String) {
         match self.level >= Level::FOURTH {
             true => *url = format!("{} {}", without_login(url), self.short(url.as_bytes())),

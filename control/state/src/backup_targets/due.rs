@@ -46,7 +46,7 @@ pub struct ItemStanding {
     pub is_overdue: bool,
     /// Some node can save the item.
     pub has_worker: bool,
-    /// The backup can start now.
+    /// Set if the backup can start now.
     ticket: Option<BackupTicket>,
 }
 
@@ -163,7 +163,7 @@ impl State {
         self.backups.repositories.get(key).is_some_and(|it| it.has_new_damage())
     }
 
-    /// Whether the deleted files of a repository have to be revived.
+    /// Whether a repository's deleted files have to be undeleted.
     pub fn awaits_revival(&self, key: &RepositoryKey) -> bool {
         self.backups.repositories.get(key).is_some_and(|it| it.status.awaits_revival)
             && self.backup_hold(&key.target).is_none()

@@ -40,9 +40,9 @@ pub struct RestoreQuery<'a> {
     pub name: &'a str,
     /// The projects to search, deleted ones too.
     pub projects: &'a [ProjectId],
-    /// `None` selects the newest restore point.
+    /// Time to restore to; `None` selects the newest restore point.
     pub to: Option<Timestamp>,
-    /// `None` accepts any target.
+    /// Target to restore from; `None` accepts any target.
     pub from: Option<&'a Name>,
 }
 
@@ -130,7 +130,7 @@ impl<'a> BackupHistory<'a> {
         self.point(owner, Some(ends.max().filter(|at| *at < newest.at)?))
     }
 
-    /// Returns `None` if a backup that the object needs is missing or broken.
+    /// Builds an object's restore point; `None` if a backup that it needs is missing or broken.
     pub(super) fn point_in(
         &self,
         entry: &'a CatalogEntry,
@@ -193,7 +193,7 @@ fn object_in(entry: &CatalogEntry, subject: Subject) -> Option<&SavedObject> {
 }
 
 impl State {
-    /// Returns `None` if the repository does not exist or its project is erased.
+    /// A repository's backups by object; `None` if it does not exist or its project is erased.
     pub fn backup_history(&self, key: &RepositoryKey) -> Option<BackupHistory<'_>> {
         let is_erased = key.project.is_some_and(|it| self.residency.erasures.contains_key(&it));
         let (key, repository) = self.backups.repositories.get_key_value(key).filter(|_| !is_erased)?;

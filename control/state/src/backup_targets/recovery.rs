@@ -29,7 +29,7 @@ pub struct LostObject {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecoverySource {
-    /// For an image: the first of its owner's backups to search.
+    /// The backup to restore from. For an image, the first of its owner's backups to search.
     Backup(ChosenBackup),
     /// The object had never been written.
     Empty(ResourceKey),

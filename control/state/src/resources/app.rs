@@ -1,4 +1,4 @@
-//! What an application may be.
+//! Validates application specs.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the city's settings for applications may be.
+//! Validates the city's settings for applications.
 
 use scp_model::{Level, Name, Rejection, app::settings::AppSettings, root::Recipe, site::check_host};
 

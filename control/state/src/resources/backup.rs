@@ -1,4 +1,4 @@
-//! Backup schedules.
+//! Validates backup schedules.
 
 use scp_model::{
     Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
@@ -16,7 +16,7 @@ use crate::{
     limits::{MESSAGE_BYTES_MAX, PATH_BYTES_MAX},
 };
 
-/// A schedule's source and destination cannot change; other backups need another schedule.
+/// Validates a schedule. Its source and destination cannot change; that needs another schedule.
 pub(super) fn schedule(
     state: &State,
     draft: &Draft<'_>,

@@ -34,7 +34,7 @@ impl State {
         first.map(|(port, _)| port.id)
     }
 
-    /// What servers enforce for a bridged network.
+    /// The rules that servers enforce for a bridged network.
     pub fn lan_of(&self, network: ResourceId) -> Option<Lan> {
         let external = self.bridged_to(network)?;
         let project = self.resources.get(&ResourceKey { kind: Kind::Network, id: network })?.project?;

@@ -204,7 +204,7 @@ impl State {
     /// How many resources of a kind a project may have.
     pub fn quota_of(&self, project: ProjectId, kind: Kind) -> u64 {
         let default = match kind {
-            // The default of release 0.3.
+            // Below level 4, keep the default database quota of release 0.3.
             Kind::Database if self.level < scp_model::Level::FOURTH => 20,
             _ => kind.about().quota,
         };

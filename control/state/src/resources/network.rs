@@ -143,7 +143,7 @@ impl State {
         self.users_of(ResourceKey { kind: Kind::Port, id: port }).find(|it| it.spec.kind() == Kind::Router)
     }
 
-    /// The router with the subnet as one more interface, at a port's address or at the gateway's.
+    /// Returns the router with an added interface in the subnet, at a port's address or at the gateway's.
     pub fn with_interface(&self, router: &Router, subnet: ResourceId, port: Option<ResourceId>) -> Router {
         let mut router = self.with_listed_interfaces(router, subnet);
         router.networks.extend(self.spec_of::<Subnet>(subnet).map(|subnet| subnet.network));

@@ -1,4 +1,4 @@
-//! Where tenants' networks meet the servers' and the external ones.
+//! Conflicts and boundaries between tenant networks, the servers' networks and external networks.
 
 use std::fmt;
 
@@ -40,7 +40,7 @@ fn server_ranges(node: &Node) -> impl Iterator<Item = IpRange> {
 }
 
 impl State {
-    /// What a tenant's range would overlap.
+    /// The server or external network that a tenant's range would overlap, if any.
     pub fn range_conflict(&self, range: IpRange) -> Option<RangeConflict> {
         let servers = self.nodes.values().flat_map(server_ranges).find(|other| other.overlaps(range));
         servers.map(RangeConflict::Servers).or_else(|| {

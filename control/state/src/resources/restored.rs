@@ -1,5 +1,5 @@
-//! What a resource is when it returns from the trash or from a backup. It gets its former addresses where they are still free,
-//! and others where they are not.
+//! Adjusts the spec of a resource that is restored from the trash or from a backup. It gets its former
+//! addresses if they are still free, and new ones otherwise.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -73,7 +73,7 @@ pub(crate) fn entry(
     Ok(Spec::Database(Database { addresses, outside, ..database }))
 }
 
-/// A resource from a backup, without its references to what is gone.
+/// Prepares a resource from a backup, dropping references to objects that no longer exist.
 pub(crate) fn from_backup(
     state: &State,
     key: ResourceKey,
@@ -109,7 +109,7 @@ pub(crate) fn keep_addresses(created: &mut Spec, chosen: Spec) {
     }
 }
 
-/// A part of a VM, without its references to what is gone; `None` if it cannot be recreated.
+/// Prepares a restored VM's resource, dropping references to missing objects; `None` if it cannot be recreated.
 pub(crate) fn part(state: &State, project: ProjectId, spec: Spec) -> Option<Spec> {
     let has = |kind, id| has(state, project, kind, id);
     match spec {

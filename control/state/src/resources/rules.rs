@@ -23,7 +23,7 @@ const DESCRIPTION_CHARS_MAX: usize = 255;
 /// Maximum length of a rule's protocol name or range text. Every valid value is shorter.
 const TEXT_BYTES_MAX: usize = 64;
 
-/// The id of a rule that was not given one.
+/// Derives an id for a rule that is stored without one.
 pub fn rule_id(group: ResourceId, rule: &GroupRule) -> ResourceId {
     let content = scp_codec::to_payload(&(rule.direction, rule.effect())).expect("a rule encodes");
     derived_id(group.0, &format!("rule {content:02x?}"))

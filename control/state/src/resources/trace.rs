@@ -1,5 +1,5 @@
-//! What becomes of a packet that starts a connection. The verdicts come from the same values that the servers' rules are rendered
-//! from: a port's [`Policy`] and a server's [`Perimeter`].
+//! Traces a packet that starts a connection. The verdicts come from the same values that the servers' rules
+//! are rendered from: a port's [`Policy`] and a server's [`Perimeter`].
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -126,8 +126,8 @@ impl State {
         ports.find_map(|(resource, port)| Some((resource, port, *port.addresses.first()?)))
     }
 
-    /// Returns `None` if the packet takes no bridged port. A packet for another subnet does take one if the
-    /// VM has no other way out.
+    /// Traces a packet through the VM's bridged port; `None` if it takes no such port. A packet for another
+    /// subnet does take one if the VM has no other way out.
     fn trace_bridged(&self, from: VmId, to: IpAddr, payload: Payload) -> Option<Trace> {
         let local = self.ports_of(from).find(|(_, port)| self.subnet_with(port.network, to).is_some());
         let is_routed = to.is_ipv4() && to != METADATA && self.way_out(from).is_none();

@@ -149,7 +149,7 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
     }
 }
 
-/// The share with an IPv4 address of its network: the one that it names if that is free.
+/// Assigns the share an IPv4 address in its network, preferring the requested address if it is free.
 pub(super) fn share_address(state: &State, share: Share) -> Result<Share, Rejection> {
     let network = share.network.ok_or_else(|| invalid("network", "is needed"))?;
     let family = families(state, network).into_iter().find(|family| family[0].range.is_ipv4());

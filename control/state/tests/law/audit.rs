@@ -1,4 +1,4 @@
-//! What the audit log's links hold.
+//! Tests the contents of the audit chain's entries.
 
 use scp_model::{
     Actor, Command, NodeId, Proposal, RequestId, Subject, Timestamp,
@@ -61,7 +61,7 @@ fn a_link_holds_no_wrapped_key() {
     }
 }
 
-/// Whether the link of the last command that `script` runs is the log's proposal, byte for byte.
+/// Runs `script`, and returns whether its last command is audited unredacted, byte for byte.
 fn is_verbatim(world: &mut World, script: &str) -> bool {
     let mut state = world.state.clone();
     world.run(script);

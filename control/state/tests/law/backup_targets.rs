@@ -23,7 +23,7 @@ fn must(world: &mut World, script: &str) {
     assert!(!output.contains("rejected"), "{output}");
 }
 
-/// A city with a volume, whose target keeps three days.
+/// A city with a volume, and a backup target with a retention of three days.
 fn city() -> World {
     let mut world = World::new();
     must(&mut world, "wait ms=900000000\n init protocol=4\n raise-level\n recovery-key x\n deal 1 holders=a");
@@ -31,7 +31,7 @@ fn city() -> World {
     world
 }
 
-/// Also an application with a share and a database.
+/// Like `city`, plus an application with a share and a database.
 fn city_with_shop() -> World {
     let mut world = city();
     must(
@@ -48,7 +48,7 @@ fn report(world: &mut World, key: &RepositoryKey, report: RepositoryReport) {
     assert_eq!(world.apply(command, actor), (Ok(()), Vec::new()));
 }
 
-/// Does all that is due, and returns the kinds that were saved. Each backup of a database is a chain of one hour.
+/// Runs all due backup work, and returns the kinds saved. Each database backup is a chain of one hour.
 fn work(world: &mut World) -> Vec<SavedKind> {
     let mut saved = Vec::new();
     for key in world.state.repositories_of(&nas()) {
@@ -170,7 +170,7 @@ fn a_recovery_waits_for_the_listing_and_returns_a_database_to_the_instant_of_its
     (shipped.snapshot.0, shipped.backup.at) = ([0xee; 32], files_at.plus_ms(HOUR_MS));
     must(&mut world, &format!("create volume blank\n wait ms={DAY_MS}"));
 
-    // A target that leaves a project out gets a state that has lost its servers already.
+    // A target that excludes a project receives a state from which the servers are already removed.
     let node = world.state.find_node("a").expect("the city has this node").id;
     let mut state = world.state.without_projects(&[], node).expect("it is consistent");
     let access = state.backups.targets[&nas()].access.clone();
@@ -225,7 +225,7 @@ fn an_undelete_stays_due_and_holds_expiry_until_the_files_are_revived() {
     let (key, entry) = (saved.repository.clone(), saved.entry.clone());
     report(&mut world, &key, RepositoryReport::Gone(vec![entry.snapshot]));
     must(&mut world, "target-undelete");
-    // This listing began before the request.
+    // This listing started before the undelete was requested.
     report(&mut world, &key, RepositoryReport::Maintained { task: RepositoryTask::Index, failure: None });
     assert!(world.state.awaits_maintenance(&key, world.now()) && !world.state.may_expire(&key));
     report(&mut world, &key, RepositoryReport::Revived);

@@ -71,7 +71,7 @@ fn check(backup: &State) {
     assert!(state.storage.databases.values().all(|database| database.is_lost()));
     assert!(state.compute.images.values().all(|image| image.replicas.is_empty()));
     assert!(state.derived.volumes_to_adjust.is_empty(), "nobody makes empty copies of what is lost");
-    // What the first level made gets a volume when it starts again.
+    // VMs created at level 1 have file disks, which become volumes at their next start.
     if backup.level == Level::FIRST {
         assert!(state.compute.vms.keys().eq(&state.compute.file_disks));
     }
@@ -112,7 +112,7 @@ fn applications_keep_their_releases_and_what_was_in_progress_fails() {
     assert!(status.tasks[&1].has_ended() && state.resources_of(Kind::Port).next().is_none());
 }
 
-/// The states at the ends of all golden scripts, in which every kind of object occurs.
+/// Uses the final states of all golden scripts, which together contain every kind of object.
 #[test]
 fn any_project_can_be_left_out_of_the_state_for_a_vault() {
     let mut left_out = 0;

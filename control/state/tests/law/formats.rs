@@ -14,7 +14,7 @@ use scp_state::{Frames, Part, Restore, SnapshotError, State, limits::SNAPSHOT_FR
 const LOG_VERSION: u16 = 1;
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Made once for all cases of a property.
+/// Built once, and shared by all cases of a property test.
 static STORY: std::sync::OnceLock<World> = std::sync::OnceLock::new();
 
 fn world() -> World {
@@ -23,7 +23,7 @@ fn world() -> World {
     world
 }
 
-/// The file of that name; `bytes` if its level is not released yet.
+/// Reads the golden file `name`; returns `bytes` instead if its level is not released yet.
 #[expect(clippy::disallowed_methods, reason = "the test's own files; the law itself reads none")]
 fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     let path = format!("{}/tests/formats/{name}", env!("CARGO_MANIFEST_DIR"));
@@ -36,14 +36,14 @@ fn golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     std::fs::read(&path).expect("the golden file is there")
 }
 
-/// The same city after an upgrade.
+/// The test city after its upgrade to level 2.
 fn upgraded() -> World {
     let mut world = world();
     world.run(include_str!("../formats/story-2.txt"));
     world
 }
 
-/// And after the next one.
+/// The test city after its upgrade to level 3.
 fn at_level_3() -> World {
     let mut world = upgraded();
     world.run(include_str!("../formats/story-3.txt"));
@@ -150,7 +150,7 @@ fn the_log_of_an_upgrade_has_every_command_and_gives_the_same_state() {
     assert!(missing.is_empty(), "the log has no {missing:?}");
 }
 
-/// More than one frame can hold: 64 KiB of user data each.
+/// A state too large for one snapshot frame: each VM has 64 KiB of user data.
 fn large() -> &'static State {
     static LARGE: std::sync::OnceLock<World> = std::sync::OnceLock::new();
     let world = LARGE.get_or_init(|| {
@@ -230,7 +230,7 @@ proptest! {
         let _ = scp_codec::decode::<Proposal>(LOG_VERSION, &bytes, ENTRY_BYTES_MAX);
     }
 
-    /// Damage that a checksum would find, behind the checksum: a peer that lies, or a fuzzer.
+    /// Damages a proposal after checksum verification, as a malicious peer or a fuzzer could.
     #[test]
     fn a_damaged_proposal_is_an_error_or_another_proposal(
         entry: prop::sample::Index, at: prop::sample::Index, byte: u8, cut: bool,
@@ -246,7 +246,7 @@ proptest! {
             payload[at] = byte;
         }
         if let Ok(other) = scp_codec::from_payload::<Proposal>(&payload) {
-            // Whatever it says, applying it is safe.
+            // Applying any proposal that decodes must be safe.
             let mut state = world.state.clone();
             state.apply(state.index + 1, &other);
             prop_assert_eq!(scp_state::invariants::check(&state), Ok(()));

@@ -6,7 +6,7 @@ use crate::support::{
     coverage::{COMMANDS, REJECTIONS, Seen},
 };
 
-/// Rejections that `apply` never gives: the brake is the scheduler's, who then proposes nothing.
+/// Rejections that `apply` never returns. The scheduler enforces the brake by proposing nothing.
 const OTHERS: &[&str] = &["BrakeEngaged"];
 
 #[test]

@@ -29,7 +29,7 @@ fn web(world: &mut World) -> Vm {
     world.state.compute.vms[&id].clone()
 }
 
-/// The TPM's store as the VM's present placement reports it.
+/// Builds a TPM store with these contents, for the VM's current placement.
 fn written(world: &mut World, contents: &[u8]) -> FirmwareStore {
     let vm = web(world);
     let epoch = vm.placement.map_or(Epoch(0), |placement| placement.epoch);
@@ -42,7 +42,7 @@ fn report(world: &mut World, node: &str, store: FirmwareStore) -> (Actor, Comman
     (Actor::Node(node), Command::Report(ReportBatch { node, reports }))
 }
 
-/// What the city has after the report.
+/// Reports `store` from `node`, and returns the TPM contents that the state then holds.
 fn after(world: &mut World, node: &str, store: FirmwareStore) -> Vec<u8> {
     let (actor, command) = report(world, node, store);
     assert_eq!(world.apply(command, actor).0, Ok(()));

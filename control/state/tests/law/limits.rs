@@ -17,12 +17,12 @@ fn join_tokens_are_bounded_and_spent_ones_make_room() {
     }
     let told = world.run("token more");
     assert!(told.starts_with("rejected: join tokens that can still be used: at most 1000"), "{told}");
-    // A used one no longer counts; it is remembered as used.
+    // A used token no longer counts towards the limit, but is remembered as used.
     world.run("admit b token=t7");
     assert!(world.run("token more").starts_with("ok"));
     assert!(world.run("admit c token=t7").starts_with("rejected: the join token has been used"));
     assert_eq!(world.state.join_tokens.len(), JOIN_TOKENS_MAX + 1);
-    // They all expire. New ones come, and of the old ones only so many are remembered.
+    // Let all tokens expire. Creating new ones then drops the expired tokens above the limit.
     world.run("wait ms=90000000");
     for at in 0..10 {
         assert!(world.run(&format!("token n{at}")).starts_with("ok"));

@@ -32,7 +32,7 @@ fn vm() -> impl Strategy<Value = &'static str> {
     one_of(&["v0", "v1", "v2", "v3"])
 }
 
-/// Mostly sensible: half of these would be refused if they were drawn from everything.
+/// Generates mostly valid script lines; with arbitrary arguments, half would be refused.
 fn line() -> impl Strategy<Value = String> {
     let project = || one_of(&["default", "p"]);
     let size = one_of(&["1/128/100", "1/256/1000", "2/512/2000", "9/64/10"]);
@@ -69,7 +69,7 @@ fn line() -> impl Strategy<Value = String> {
     ]
 }
 
-/// What tempts the law to let a VM run twice: it leaves a node that is up, or that comes back.
+/// Generates lines that could make a VM run twice: it leaves a node that is up, or that returns.
 fn temptation() -> impl Strategy<Value = String> {
     let down = "observers=a:2500,b:2500,c:2500";
     prop_oneof![
@@ -116,18 +116,18 @@ fn images() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Where each VM may be running, told from the events alone: where it was granted and not yet removed.
+/// The nodes on which each VM may be running, derived from events alone: granted and not yet removed.
 #[derive(Default)]
 struct Owners(BTreeSet<(VmId, NodeId)>);
 
 impl Owners {
-    /// A grant while another node that is up may still run the VM would be a double run.
+    /// Processes new events. Fails if a VM is granted while another node that is up may still run it.
     fn follow(&mut self, state: &State, from: u64) -> Result<(), TestCaseError> {
         for event in state.events_from(from).expect("the ring holds the last command's events") {
             let vm = match event.subject {
                 Subject::Vm(vm) => vm,
                 Subject::Node(gone) if matches!(event.kind, EventKind::NodeRemoved { .. }) => {
-                    // No longer a member: its instances are fenced, and nobody talks to it.
+                    // Ignore a removed node: its instances are fenced, and no member talks to it.
                     self.0.retain(|(_, node)| *node != gone);
                     continue;
                 }
@@ -152,7 +152,7 @@ impl Owners {
     }
 }
 
-/// Counted from the VMs alone: after something was created or resized, the project is within its quota, or has no more than before.
+/// Checks, by summing the VMs, that a creation or resize leaves a project within its quota or its earlier usage.
 fn quota_is_kept(before: &State, state: &State) -> Result<(), TestCaseError> {
     for event in state.events_from(before.next_event).expect("the ring holds the last command's events") {
         let (EventKind::VmCreated { .. } | EventKind::VmResized { .. }, Some(project)) =
@@ -203,12 +203,12 @@ proptest! {
         }
         let (digest, log) = (world.state.digest(), &world.log);
 
-        // The state is a function of the log.
+        // Replaying the log must give the same state.
         let again = replay(State::default(), log);
         prop_assert!(again == world.state);
         prop_assert_eq!(again.digest(), digest);
 
-        // Also with a snapshot in the middle.
+        // A replay that is interrupted by a snapshot and its restore must give the same state too.
         let (before, after) = log.split_at(cut.index(log.len()));
         let middle = replay(State::default(), before);
         let restored = State::from_bytes(&middle.to_bytes()).expect("a snapshot can be read");

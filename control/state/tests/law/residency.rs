@@ -131,7 +131,7 @@ fn rules() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Something that a node may have, told from the tables of the things themselves.
+/// An item that a node may store, derived from the objects' own tables.
 type StoredItem = (NodeId, Thing);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -164,7 +164,7 @@ fn places(state: &State) -> BTreeSet<StoredItem> {
     all
 }
 
-/// Whose data it has, each with its class.
+/// The projects whose data an item contains, each with its data class.
 fn contents(state: &State, thing: Thing) -> Vec<(ProjectId, Option<DataClass>)> {
     let class = |subject: Subject| state.residency.data_classes.get(&subject).copied();
     match thing {
@@ -214,7 +214,7 @@ fn volume_contents(state: &State, id: ResourceId) -> Vec<(ProjectId, Option<Data
     std::iter::once((project, own.or(of_vm).copied())).chain(image).collect()
 }
 
-/// What is where rules forbid it. Rules and contents are those of `data`, country, law and time those of `facts`.
+/// The items stored where rules forbid them. Rules and contents come from `data`; country, law and time from `facts`.
 fn forbidden(
     data: &State,
     facts: &State,
@@ -247,14 +247,14 @@ fn all_rules(state: &State, project: ProjectId) -> Vec<DataRules> {
     state.residency.projects.get(&project).into_iter().flat_map(|it| it.all().cloned()).collect()
 }
 
-/// The VM may stay where it is, and so may what it writes through.
+/// Whether the item is a volume head on its VM's node. The VM may stay there, and so may its heads.
 fn is_beside_its_vm(state: &State, node: NodeId, thing: Thing) -> bool {
     let Thing::Unit(Unit::Head(id)) = thing else { return false };
     let vm = state.spec_of::<Volume>(id).and_then(|volume| volume.vm);
     vm.and_then(|vm| state.compute.vms.get(&vm)).is_some_and(|vm| vm.node() == Some(node))
 }
 
-/// What a command did that it must not do.
+/// Describes the residency violation that a command caused, if any.
 fn broken(before: &State, after: &State) -> Option<String> {
     let (known, there) = (places(before), places(after));
     let new = there.difference(&known).filter(|&&(node, thing)| !is_beside_its_vm(before, node, thing));
@@ -265,7 +265,7 @@ fn broken(before: &State, after: &State) -> Option<String> {
     }
     let excused = forbidden(before, after, &known, in_force);
     let now = forbidden(after, after, &there, in_force);
-    // What is left of a volume that starts over is what was in it before: its old copies, and its backups.
+    // The old replicas and backups of a reverted volume still hold its former contents.
     let is_left = |(node, thing): &StoredItem| {
         let left = |state: &State, unit: Unit| state.evictions.contains_key(&(*node, unit));
         let image = |state: &State, id| state.spec_of::<Volume>(id).map(|volume| volume.image);
@@ -280,14 +280,14 @@ fn broken(before: &State, after: &State) -> Option<String> {
     (!more.is_empty()).then(|| format!("{more:?} are where rules forbid it from now on"))
 }
 
-/// The id of what `create KIND NAME …` makes.
+/// The id of the object that `create KIND NAME …` creates.
 fn created_id(world: &mut World, line: &str) -> String {
     let mut words = line.split_whitespace().skip(1);
     let (kind, name) = (words.next().expect("a kind"), words.next().expect("a name"));
     ResourceId::from_u128(world.number(kind, name)).to_string()
 }
 
-/// Where every history begins.
+/// The initial city of every generated history.
 static FOUNDED: LazyLock<World> = LazyLock::new(|| {
     let mut world = World::unchecked();
     world.run(PRELUDE);
@@ -298,7 +298,7 @@ static FOUNDED: LazyLock<World> = LazyLock::new(|| {
 fn play(lines: &[String], is_blind: bool) -> Option<String> {
     let mut world = FOUNDED.clone();
     for line in lines.iter().flat_map(|line| line.lines()) {
-        // Ids are used once. In a script they follow from names, and what is left of a deleted one would be the new one's.
+        // Scripts derive ids from names, so skip a creation that would inherit a deleted object's remains.
         let is_leaving = |id: &str| world.state.evictions.values().any(|it| it.unit.subject().id() == id);
         if line.trim().starts_with("create ") && is_leaving(&created_id(&mut World::new(), line)) {
             continue;
@@ -326,7 +326,7 @@ proptest! {
     }
 }
 
-/// The seeded bug: the law forgets the rules of projects while it applies a command.
+/// Seeds a bug: the state machine ignores the projects' data rules while it applies a command.
 #[test]
 fn a_law_that_forgets_its_rules_is_found_out() {
     let mut runner = TestRunner::deterministic();

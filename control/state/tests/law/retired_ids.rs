@@ -7,7 +7,7 @@ use crate::{
     trash::{city, ok},
 };
 
-/// How to create an object, and how to delete it.
+/// Pairs of script lines that create and delete an object.
 const LIVES: [(&str, &str); 19] = [
     ("create-user ana", "delete-user ana"),
     ("create-project water", "delete-project water"),

@@ -21,7 +21,7 @@ const CITY: &str = "
     create-image debian
     create external_network public range=192.0.2.0/29";
 
-/// A VM that has written to its disk, and whose server has stopped it for the trash.
+/// Script that creates a VM whose disk is written and has two replicas.
 const WEB: &str = "
     create-connected web replicas=2 allow=tcp:22 public=any
     bind web a

@@ -41,7 +41,7 @@ fn report(world: &mut World, report: SnapshotReport) {
         .expect("reports are accepted");
 }
 
-/// Takes the snapshot `monday` in the replica on a.
+/// Takes the snapshot `monday` in the replica on node `a`.
 fn take(world: &mut World, head: Epoch) -> Result<(), Rejection> {
     let node = world.node("a");
     report(world, SnapshotReport::Begin(SnapshotOwner::Unclaimed));

@@ -1,4 +1,4 @@
-//! The lines of a script for the two-person rule and for erasure.
+//! Script commands for the two-person rule and for erasure.
 
 use scp_model::{Actor, Command, Kind, ProjectId, UserId, command::*};
 
@@ -19,12 +19,12 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
                 .map(|it| UserId::from_u128(world.number("user", it)))
                 .collect(),
         }),
-        // For what was refused last.
+        // Requests approval for the last refused command.
         "request" => {
             let need = world.refused_need.clone().expect("a command was refused");
             Command::RequestApproval(Box::new(RequestApproval { need, reason }))
         }
-        // The newest request.
+        // Approves or closes the newest request.
         "approve" | "close" => {
             let newest = world.state.tenancy.approvals.get_max();
             let (number, project) = newest.map_or((0, None), |(number, it)| (*number, it.need.project));
@@ -49,7 +49,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
     Some((command, root))
 }
 
-/// The erasures, and how many project keys the state has.
+/// Prints the erasures and the number of project keys.
 pub fn erasures(world: &World) -> String {
     let records = world.state.residency.erasures.values().map(|it| {
         let (name, by, approvers) = (&it.name, &it.requested_by, &it.approved_by);

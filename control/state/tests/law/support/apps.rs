@@ -1,4 +1,4 @@
-//! Words about applications, shares and the router. An instance is named `APP RELEASE JOB`, as in `shop 2 web.0`.
+//! Script commands for applications, shares and the router. An instance is `APP RELEASE JOB`, as in `shop 2 web.0`.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ use super::{
     words::{name, text},
 };
 
-/// What users ask for.
+/// Parses the application commands that users send.
 pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
         "upload" => Command::CreateArchive(Box::new(CreateArchive {
@@ -57,7 +57,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-/// What the scheduler proposes.
+/// Parses the commands that the scheduler proposes.
 pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
     let step = match line.verb {
         "delete-archive" => {
@@ -95,7 +95,7 @@ pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(Command::StepApp(Box::new(StepApp { app, basis: line.number("basis").unwrap_or(known), step })))
 }
 
-/// `report NODE runtimes`, and `report NODE instance APP RELEASE JOB healthy`.
+/// Parses `report NODE runtimes`, and `report NODE instance APP RELEASE JOB healthy`.
 pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     if line.subject(1) == "runtimes" {
         let mut runtimes =
@@ -120,7 +120,7 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     Some(Report::Instance(InstanceFact { key, run }))
 }
 
-/// `show-app APP`.
+/// Prints an application's status for `show-app APP`.
 pub fn show(world: &mut World, line: &Line<'_>) -> String {
     let id = id(world, Kind::App, line.subject(0));
     let app = world.state.app(id).expect("the application exists");
@@ -169,7 +169,7 @@ fn job(text: &str) -> Job {
     }
 }
 
-/// The newest such instance; epoch 0 if there is none.
+/// Finds the newest instance that matches `APP RELEASE JOB`; its epoch is 0 if there is none.
 fn instance(world: &mut World, line: &Line<'_>, at: usize) -> InstanceKey {
     let app = id(world, Kind::App, line.subject(at));
     let wanted: (u64, Job) = (number(line.subject(at + 1)), job(line.subject(at + 2)));
@@ -280,7 +280,7 @@ pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
     }
 }
 
-/// `host=HOST`, with `acme=yes` or `chain=TEXT`.
+/// Parses `host=HOST`, with `acme=yes` or `chain=TEXT`.
 pub fn certificate(line: &Line<'_>) -> Certificate {
     let issued = line.setting("chain").map(|chain| Issued {
         chain: text(chain),
@@ -293,7 +293,7 @@ pub fn certificate(line: &Line<'_>) -> Certificate {
     Certificate { host, is_acme, issued, is_interim: false, challenge: None, failure: None }
 }
 
-/// `domain=DOMAIN https=PORT root=ARCHIVE relay=URL`.
+/// Parses `domain=DOMAIN https=PORT root=ARCHIVE relay=URL`.
 pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
     let root = |it| (name(it), AddedRoot { archive: archive(world, it), is_end_of_life: false });
     AppSettings {

@@ -17,7 +17,7 @@ pub fn volume(world: &mut World, name: &str) -> Subject {
     Subject::Resource(ResourceKey { kind: Kind::Volume, id: resources::id(world, Kind::Volume, name) })
 }
 
-/// A backup of this instant.
+/// Builds a catalog entry for a backup of `item` at the current time.
 pub fn entry(world: &World, item: Subject) -> CatalogEntry {
     let backup = world.state.describe_backup(item, world.now()).expect("the item exists");
     CatalogEntry {

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-/// As `Debug` prints them. Add the default variant of a new enum here.
+/// Default values as `Debug` prints them. Add the default variant of a new enum here.
 const DEFAULTS: [&str; 9] = ["None", "false", "0", "\"\"", "[]", "{}", "Timestamp(0)", "Epoch(0)", "Off"];
 
 /// The `Debug` text of a value, without fields at their defaults and without nested structs that have no others.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use scp_model::{Command, Rejection};
 
-/// What was seen.
+/// The command and rejection variants that the scripts have exercised.
 #[derive(Default, Clone)]
 pub struct Seen {
     pub commands: BTreeSet<&'static str>,
@@ -27,8 +27,8 @@ impl Seen {
 
 macro_rules! names {
     ($function:ident, $all:ident, $kind:ident: $($variant:ident)*) => {
-        /// Without a wildcard: a new variant does not compile until it is listed, and once listed it is
-        /// asked for by the coverage test.
+        /// Names a variant. The match has no wildcard, so a new variant does not compile until it is listed,
+        /// and the coverage test then requires it.
         fn $function(value: &$kind) -> &'static str {
             match value {
                 $($kind::$variant { .. } => stringify!($variant),)*

@@ -1,4 +1,4 @@
-//! Words about images without data, and about the settings of images.
+//! Script commands for images without data, and for image settings.
 
 use scp_model::{
     Command, ImageId, ProjectId, Timestamp,

@@ -18,7 +18,7 @@ fn recovery_key(word: &str) -> PublicKey {
     PublicKey([word.as_bytes()[0]; 32])
 }
 
-/// `encrypted=yes`, `encrypted=converted` or `encrypted=wrapped`.
+/// Parses `encrypted=yes`, `encrypted=converted` or `encrypted=wrapped`.
 pub fn encryption(line: &Line<'_>) -> Encryption {
     match line.setting("encrypted") {
         None => Encryption::Off,
@@ -28,7 +28,7 @@ pub fn encryption(line: &Line<'_>) -> Encryption {
     }
 }
 
-/// `recovery-key x replaces=y`, `deal 2 holders=a,b threshold=1 code=x former=1`, `project-key default generation=2`.
+/// Parses `recovery-key x replaces=y`, `deal 2 holders=a,b threshold=1 code=x former=1`, `project-key default generation=2`.
 pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
     let wrapped = || Wrapped(vec![7; 60]);
     Some(match line.verb {
@@ -74,11 +74,11 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
     })
 }
 
-/// `seal`, `seal basis=9` or `seal count=1`: the secrets of the first record that has clear ones.
+/// Parses `seal`, `seal basis=9` or `seal count=1`, which seals the first record with cleartext secrets.
 fn seal(world: &World, line: &Line<'_>) -> Command {
     let holder = world.state.holders_of_clear_secrets().next().expect("a secret is clear");
     let clear = world.state.clear_secrets_of(&holder);
-    // As long as the base64 of a nonce, the value and a tag.
+    // A fake sealed value has the real length: the base64 of a nonce, the value and a tag.
     let sealed =
         |plain: &&[u8]| secret::PREFIX.to_owned() + &"A".repeat(((plain.len() + 28) * 4).div_ceil(3));
     Command::SealSecrets(Box::new(SealSecrets {

@@ -34,7 +34,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::concise::concise;
 
-/// A line of a script: a verb, what it is about, and settings.
+/// A parsed script line: a verb, positional arguments and `key=value` settings.
 pub struct Line<'a> {
     pub verb: &'a str,
     pub subjects: Vec<&'a str>,
@@ -75,14 +75,14 @@ impl<'a> Line<'a> {
 pub struct World {
     pub state: State,
     pub seen: coverage::Seen,
-    /// Everything applied so far, with its index.
+    /// All proposals applied so far, each with its index.
     pub log: Vec<(u64, Proposal)>,
     unchecked: bool,
-    /// What the last command that lacked an approval needed.
+    /// The approval that was most recently missing for a command.
     refused_need: Option<scp_model::approval::ApprovalNeed>,
     clock: u64,
     requests: u128,
-    /// Long text of an id to its short name.
+    /// Maps an id's text to its short name in the script.
     ids: BTreeMap<String, String>,
 }
 
@@ -91,12 +91,12 @@ impl World {
         Self { clock: 1_000_000, ..Self::default() }
     }
 
-    /// One that is filled without checks after every command: its table is large, its steps are plain.
+    /// Creates a city that skips the checks after each command, for tests that fill a large table.
     pub fn unchecked() -> Self {
         Self { unchecked: true, ..Self::new() }
     }
 
-    /// The number that stands for a short name; kinds do not collide.
+    /// Maps a short name to a numeric id. Equal names of different kinds get different ids.
     pub fn number(&mut self, kind: &str, name: &str) -> u128 {
         let hash = Sha256::digest(format!("{kind} {name}"));
         let number = u128::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes"));
@@ -104,7 +104,7 @@ impl World {
         number
     }
 
-    /// What has an id that the state decided is called so from now on.
+    /// Registers a short name for an id that the state has assigned.
     pub fn call(&mut self, id: &str, name: &str) {
         self.ids.insert(id.to_owned(), name.to_owned());
     }
@@ -124,13 +124,13 @@ impl World {
         Timestamp(self.clock)
     }
 
-    /// The node's profile now, or a new one.
+    /// The node's current profile; `None` if it is not a member.
     pub fn profile(&mut self, name: &str) -> Option<NodeProfile> {
         let id = self.node(name);
         self.state.nodes.get(&id).map(|node| node.profile.clone())
     }
 
-    /// Runs a script's lines, and tells what came of each.
+    /// Runs a script, and returns the output of its lines.
     pub fn run(&mut self, script: &str) -> String {
         let lines: Vec<&str> = script.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         let mut out = String::new();
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    /// Rebuilds the city from its state, on an empty server a.
+    /// Rebuilds the city from its state, on an empty server named `a`.
     fn lose_servers(&mut self) -> String {
         let (city, profile) =
             (self.state.city.clone().expect("a city"), self.profile("a").expect("a node a"));
@@ -183,7 +183,7 @@ impl World {
         String::new()
     }
 
-    /// Applies a command and checks what must hold whatever it was.
+    /// Applies a command, and checks the invariants that hold for every command.
     pub fn apply(&mut self, command: Command, actor: Actor) -> (Result<(), Rejection>, Vec<Event>) {
         self.clock += 1_000;
         self.requests += 1;
@@ -240,7 +240,7 @@ impl World {
         format!("applied at {first}, asked again at {index}\n{answer}")
     }
 
-    /// `keyed KEY BODY COMMAND`: what a client asks with a key of its own; the second number stands for the body.
+    /// Runs `keyed KEY BODY COMMAND`: a request with an idempotency key. The number BODY stands for its body.
     fn keyed(&mut self, line: &Line<'_>) -> String {
         let [key, body, rest @ ..] = &line.subjects[..] else { panic!("keyed KEY BODY COMMAND") };
         let text = rest.join(" ");
@@ -343,7 +343,7 @@ impl World {
         out
     }
 
-    /// What is where.
+    /// Prints the nodes and the placements.
     fn show(&self) -> String {
         let mut out = String::new();
         for node in self.state.nodes.values() {
@@ -383,7 +383,7 @@ impl World {
             out +=
                 &format!("usage of {project}: {vms} vms {resources}, {images} images, {keypairs} keypairs\n");
         }
-        // Sorted: the ids are hashes, and their order tells nothing.
+        // Sort by name, because the ids are hashes and their order is meaningless.
         let mut lines: Vec<String> = self.short(out).lines().map(str::to_owned).collect();
         lines.sort();
         lines.join("\n") + "\n"

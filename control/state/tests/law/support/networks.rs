@@ -1,4 +1,4 @@
-//! Script words for the options of networks, subnets, routers, ports and security groups.
+//! Parses the script options of networks, subnets, routers, ports and security groups.
 
 use scp_model::{
     Kind,
@@ -24,7 +24,7 @@ fn is_off(line: &Line<'_>, key: &str) -> bool {
     line.setting(key) == Some("no")
 }
 
-/// `routes=10.9.0.0/16@10.1.0.5`.
+/// Parses `routes=10.9.0.0/16@10.1.0.5`.
 fn routes(line: &Line<'_>) -> Vec<StaticRoute> {
     let route = |text: &str| {
         let (to, via) = text.split_once('@').expect("RANGE@ADDRESS");
@@ -39,7 +39,7 @@ pub fn network(world: &mut World, line: &Line<'_>) -> Network {
     Network { number: None, is_disabled, has_no_port_security, external }
 }
 
-/// `has-gateway=no dhcp=no dns=9.9.9.9 pools=10.1.0.10-10.1.0.11`.
+/// Parses `has-gateway=no dhcp=no dns=9.9.9.9 pools=10.1.0.10-10.1.0.11`.
 pub fn subnet(line: &Line<'_>) -> SubnetOptions {
     let pool = |text: &str| {
         let (first, last) = text.split_once('-').expect("FIRST-LAST");
@@ -54,7 +54,7 @@ pub fn subnet(line: &Line<'_>) -> SubnetOptions {
     }
 }
 
-/// `subnets=lan4,dmz4@PORT`.
+/// Parses `subnets=lan4,dmz4@PORT`.
 pub fn router(world: &mut World, line: &Line<'_>) -> RouterOptions {
     let external = line.setting("external").map(|name| id(world, Kind::ExternalNetwork, name));
     let interface = |text: &str| {
@@ -65,7 +65,7 @@ pub fn router(world: &mut World, line: &Line<'_>) -> RouterOptions {
     RouterOptions { is_disabled: is_off(line, "enabled"), external, interfaces, routes: routes(line) }
 }
 
-/// `exact=yes allocate=lan4,lan4 pairs=10.9.0.0/16`.
+/// Parses `exact=yes allocate=lan4,lan4 pairs=10.9.0.0/16`.
 pub fn port(world: &mut World, line: &Line<'_>) -> PortOptions {
     let pair = |text| AddressPair { range: parsed(text), mac: None };
     PortOptions {
@@ -77,7 +77,7 @@ pub fn port(world: &mut World, line: &Line<'_>) -> PortOptions {
     }
 }
 
-/// `egress=tcp:443 to=RANGE|GROUP`, besides the words of ingress rules.
+/// Parses a security group: its ingress rules, and `egress=tcp:443 to=RANGE|GROUP`.
 pub fn security_group(world: &mut World, line: &Line<'_>) -> SecurityGroup {
     let (group, from) = (id(world, Kind::SecurityGroup, line.subject(1)), source(world, line.setting("to")));
     let egress = list(line, "egress").into_iter().flat_map(|text| {
@@ -91,7 +91,7 @@ pub fn security_group(world: &mut World, line: &Line<'_>) -> SecurityGroup {
     }
 }
 
-/// `report NODE uplink dead=EXTERNAL_NETWORK`.
+/// Parses `report NODE uplink dead=EXTERNAL_NETWORK`.
 pub(super) fn dead_uplink(world: &mut World, line: &Line<'_>) -> scp_model::Report {
     let external = id(world, Kind::ExternalNetwork, line.setting("dead").expect("an external network"));
     scp_model::Report::Uplinks([(external, scp_model::network::uplink::UplinkState::NoCarrier)].into())

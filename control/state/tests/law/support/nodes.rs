@@ -104,7 +104,7 @@ fn failover(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-/// `report NODE tunnels key=WORD`.
+/// Parses `report NODE tunnels key=WORD`.
 pub(super) fn tunnels(line: &Line<'_>) -> Report {
     let key = line.setting("key").map(|word| WireGuardKey(Sha256::digest(word).into()));
     Report::Tunnels(NodeTunnels { key, ..NodeTunnels::default() })
@@ -114,7 +114,7 @@ fn disk(world: &mut World, name: &str) -> DiskId {
     DiskId::from_u128(world.number("disk", name))
 }
 
-/// `report NODE disks sdb:20480,sdc:missing`: what is not there is not known to the server.
+/// Parses `report NODE disks sdb:20480,sdc:missing`. An unlisted disk is unknown to the server.
 pub fn disks(world: &mut World, text: &str) -> Report {
     let parts = text.split(',').filter_map(|part| part.split_once(':'));
     let seen = parts.map(|(name, size)| {

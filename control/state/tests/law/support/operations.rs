@@ -18,7 +18,7 @@ fn id_and_epoch(world: &mut World, line: &Line<'_>, name: &str) -> (OperationId,
     (id, current.map_or(Epoch(1), |it| it.epoch))
 }
 
-/// `step-of=OPERATION` on any command, with `last=yes` or `fills=yes`.
+/// Parses `step-of=OPERATION` on any command, with `last=yes` or `fills=yes`.
 pub(super) fn fence(world: &mut World, line: &Line<'_>) -> Option<OperationFence> {
     let (operation, epoch) = id_and_epoch(world, line, line.setting("step-of")?);
     let [is_last, fills] = ["last", "fills"].map(|key| line.setting(key).is_some());

@@ -80,7 +80,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-/// `KIND NAME`.
+/// Parses `KIND NAME`.
 pub fn subject(world: &mut World, line: &Line<'_>) -> Subject {
     let name = line.subject(1);
     match line.subject(0) {
@@ -97,7 +97,7 @@ pub fn subject(world: &mut World, line: &Line<'_>) -> Subject {
     }
 }
 
-/// What each node holds and held, and what of it may not be there.
+/// Prints each node's current, past and misplaced holdings.
 pub fn holdings(world: &World) -> String {
     let state = &world.state;
     let name = |node| state.nodes.get(node).map_or_else(String::new, |node| node.profile.name.to_string());
@@ -115,7 +115,7 @@ pub fn holdings(world: &World) -> String {
     lines.concat()
 }
 
-/// The copies that the city does not manage.
+/// Prints the outside copies, which the city does not manage.
 pub fn outside(world: &World) -> String {
     let state = &world.state;
     let lines = state.residency.outside.iter().map(|(number, it)| {

@@ -106,7 +106,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-/// Snapshots of VMs, and damaged replicas.
+/// Parses the commands for VM snapshots and damaged replicas.
 fn recovery(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
         // `snapshot VM NAME disks=VOLUME:IMAGE,VOLUME:IMAGE`
@@ -140,7 +140,7 @@ fn recovery(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-/// A database, and the revision that the line says or it has.
+/// Returns a database's id, and the revision given by `basis=` or else its current one.
 pub fn database(world: &mut World, line: &Line<'_>, at: usize) -> (ResourceId, u64) {
     let database = id(world, Kind::Database, line.subject(at));
     let known = world.state.storage.databases.get(&database).map_or(0, |status| status.revision);
@@ -151,7 +151,7 @@ fn kind(line: &Line<'_>) -> Kind {
     Kind::from_word(line.subject(0)).unwrap_or_else(|| panic!("{} is no kind", line.subject(0)))
 }
 
-/// Of one by its name in the script; `default`, which is made with a project's first VM, by its name in the city.
+/// Resolves a resource's name to its id. Looks in the state first, which itself creates resources such as `default`.
 pub fn id(world: &mut World, kind: Kind, name: &str) -> ResourceId {
     let project = ProjectId::from_u128(world.number("project", "default"));
     match world.state.find_resource(kind, (kind != Kind::AppSettings).then_some(project), name) {
@@ -180,7 +180,7 @@ pub fn source(world: &mut World, text: Option<&str>) -> Source {
     }
 }
 
-/// `allow=tcp:22,icmp from=10.0.0.0/8` or `from=GROUP`.
+/// Parses `allow=tcp:22,icmp from=10.0.0.0/8` or `from=GROUP`.
 pub fn rules(world: &mut World, line: &Line<'_>) -> BTreeSet<Rule> {
     let from = source(world, line.setting("from"));
     list(line, "allow")
@@ -193,7 +193,7 @@ fn told(id: &str) -> Told {
     Told { text: format!("{id} is so"), since: Timestamp(1000) }
 }
 
-/// A database of PostgreSQL.
+/// Builds a PostgreSQL database's spec from the line's settings.
 fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
     let members = line.number("members").map_or(3, |count| u8::try_from(count).expect("a few"));
     let resources = Resources {
@@ -217,7 +217,7 @@ fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
     }
 }
 
-/// `tcp:2222:db:22`: a port of the address, and where it leads.
+/// Parses a port forward such as `tcp:2222:db:22`: protocol, external port, destination, and its port.
 fn forward(world: &mut World, text: &str) -> PortForward {
     let parts: Vec<&str> = text.split(':').collect();
     let [protocol, own, port, to_number] = parts[..] else { panic!("{text}: PROTOCOL:NUMBER:PORT:NUMBER") };
@@ -297,7 +297,7 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
     }
 }
 
-/// `volume=archive allow=198.51.100.0/24 address=192.0.2.5`.
+/// Parses `volume=archive allow=198.51.100.0/24 address=192.0.2.5`.
 fn iscsi_export(world: &mut World, line: &Line<'_>) -> scp_model::iscsi::IscsiExport {
     let volume = id(world, Kind::Volume, line.setting("volume").expect("volume=…"));
     let allow = list(line, "allow").into_iter().map(|text| text.parse().expect("a range")).collect();
@@ -324,7 +324,7 @@ fn volume(world: &mut World, line: &Line<'_>) -> Volume {
     }
 }
 
-/// `volume=archive keep=7 saved=archive on=b run=b`.
+/// Parses `volume=archive keep=7 saved=archive on=b run=b`.
 fn backup_schedule(world: &mut World, line: &Line<'_>) -> BackupSchedule {
     let mut volume = |key: &str| line.setting(key).map(|name| id(world, Kind::Volume, name));
     let (of, saved) = (volume("volume"), volume("saved"));
@@ -349,7 +349,7 @@ fn backup_schedule(world: &mut World, line: &Line<'_>) -> BackupSchedule {
     }
 }
 
-/// `city=7 key=a until=9999999`, `questions=status,images`, `suspended=yes`.
+/// Parses `city=7 key=a until=9999999`, `questions=status,images`, `suspended=yes`.
 fn treaty(line: &Line<'_>) -> Treaty {
     let question = |word: String| Question::from_word(&word).expect("a question");
     Treaty {
@@ -373,7 +373,7 @@ fn replicas(line: &Line<'_>) -> Option<u8> {
     line.number("replicas").map(|count| u8::try_from(count).expect("a few"))
 }
 
-/// `replicas=2`; without it the disk is lost with its node.
+/// Parses `replicas=2`. Without that setting, the VM's disk is ephemeral.
 fn disk(line: &Line<'_>) -> VmDisk {
     replicas(line).map_or(VmDisk::Ephemeral, |replicas| VmDisk::Volume { replicas })
 }
@@ -394,7 +394,7 @@ fn vm_network(world: &mut World, line: &Line<'_>) -> VmNetwork {
     }
 }
 
-/// `trace FROM TO PACKET`: what becomes of it. Ends are VMs or addresses.
+/// Prints the verdict for `trace FROM TO PACKET`. FROM and TO are VMs or addresses.
 pub fn trace(world: &mut World, line: &Line<'_>) -> String {
     let [from, to] = [0, 1].map(|at| match line.subject(at).parse() {
         Ok(address) => End::Outside(address),

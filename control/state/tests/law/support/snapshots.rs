@@ -10,8 +10,8 @@ use scp_model::{
 
 use super::{Line, World, resources, words};
 
-/// `instant IMAGE VOLUME begin`, or `taken`, `claim` or `sized`; of a revert: `checked`, `full` or `reverted`. The node is that
-/// of the head, or a.
+/// Parses `instant IMAGE VOLUME STEP`. STEP is `begin`, `taken`, `claim` or `sized`; for a revert, `checked`,
+/// `full` or `reverted`. The reporting node is the head's, or else `a`.
 pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
     let volume = (line.verb == "instant").then(|| resources::id(world, Kind::Volume, line.subject(1)))?;
     let CreateImage { id: image, project, name, visibility, .. } = words::create_image(world, line);

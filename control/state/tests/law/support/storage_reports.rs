@@ -1,4 +1,4 @@
-//! Script commands for what nodes report of databases and volumes.
+//! Script commands for nodes' reports about databases and volumes.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +65,7 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     Some(Report::Member(MemberFact { database, epoch, generation: 1, revision, run, sequence, health }))
 }
 
-/// `report NODE sync VOLUME lost=a,b level=c`, and what else nodes say of volumes.
+/// Parses volume reports, such as `report NODE sync VOLUME lost=a,b level=c`.
 pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     if let Some(report) = member_report(world, line).or_else(|| versions::root_report(world, line)) {
         return Some(report);

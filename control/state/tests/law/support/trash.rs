@@ -1,4 +1,4 @@
-//! Words about the trash: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`.
+//! Script commands: `trash KIND NAME`, `restore KIND NAME name=OTHER`, `purge KIND NAME`, `protect KIND NAME`.
 
 use scp_model::{Command, Kind, ProjectId, ResourceKey, Subject, VmId, command::*, trash::PurgeReason};
 

@@ -107,7 +107,7 @@ pub fn project_role(text: &str) -> ProjectRole {
     }
 }
 
-/// `p:member,q:-`.
+/// Parses project roles such as `p:member,q:-`, where `-` removes the role.
 fn grants(world: &mut World, text: &str) -> BTreeMap<ProjectId, Option<ProjectRole>> {
     let mut grants = BTreeMap::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {

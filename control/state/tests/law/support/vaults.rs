@@ -35,7 +35,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
     Some((Command::ChangeVault(Box::new(ChangeVault { city, change })), root))
 }
 
-/// Times are seconds from now.
+/// Parses a vault report. Its times are in seconds from now.
 fn report(world: &mut World, line: &Line<'_>) -> VaultReport {
     let time = world.state.time.plus_ms(line.number("s").unwrap_or(100) * 1000);
     let id = |world: &mut World, kind| resources::id(world, kind, line.subject(2));

@@ -32,13 +32,13 @@ pub(super) fn step(database: ResourceId, world: &mut World, line: &Line<'_>) -> 
     Command::StepDatabase(Box::new(StepDatabase { database, step }))
 }
 
-/// `fetched=FILES`.
+/// Parses `fetched=FILES`.
 pub(super) fn fetched(world: &mut World, line: &Line<'_>) -> Option<FetchedFiles> {
     let id = ResourceId::from_u128(world.number("files", line.setting("fetched")?));
     Some(FetchedFiles { id, secret: WrappedSecret::new(&Wrapped(vec![1; 60]))?, to: None })
 }
 
-/// `show-restore NAME fetched=FILES`.
+/// Prints a database's restore status for `show-restore NAME fetched=FILES`.
 pub(super) fn show_restore(world: &mut World, line: &Line<'_>) -> String {
     let (id, files) = (database(world, line, 0).0, fetched(world, line).expect("fetched=FILES"));
     let state = &world.state;
@@ -60,7 +60,7 @@ pub(super) fn show_restore(world: &mut World, line: &Line<'_>) -> String {
     )
 }
 
-/// `upgrade=rehearsed`, `converted` or `failed` in a member's report.
+/// Parses `upgrade=rehearsed`, `converted` or `failed` in a member's report.
 pub(super) fn upgrade_report(world: &World, database: ResourceId, line: &Line<'_>) -> Option<UpgradeReport> {
     let outcome = match line.setting("upgrade")? {
         "rehearsed" => UpgradeOutcome::Rehearsed,
@@ -70,7 +70,7 @@ pub(super) fn upgrade_report(world: &World, database: ResourceId, line: &Line<'_
     Some(UpgradeReport { id: world.state.storage.databases.get(&database)?.upgrade.as_ref()?.id, outcome })
 }
 
-/// `report NODE root NAME archive=WORD`; without an archive the build has failed.
+/// Parses `report NODE root NAME archive=WORD`; without an archive the build has failed.
 pub(super) fn root_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     let recipe = (line.subject(1) == "root").then(|| Recipe::named(line.subject(2)))??;
     let outcome = match line.setting("archive") {

@@ -82,7 +82,7 @@ pub fn migrate(world: &mut World, line: &Line<'_>) -> Command {
     Command::MigrateVm(MigrateVm { vm, step })
 }
 
-/// `report NODE processor model=NAME`, and `report NODE cpu|ready|hand-over|arrived VM`.
+/// Parses `report NODE processor model=NAME`, and `report NODE cpu|ready|hand-over|arrived VM`.
 pub fn migration_report(world: &World, line: &Line<'_>, vm: VmId) -> Report {
     let processor =
         Processor { model: line.setting("model").unwrap_or_default().into(), ..Processor::default() };

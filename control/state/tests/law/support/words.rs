@@ -26,12 +26,12 @@ pub fn name(text: &str) -> Name {
     Name::new(text).expect("a script's names are names")
 }
 
-/// What is created is named as in the script, or as it says.
+/// The name of a new object: the `name=` setting, or else the line's first argument.
 pub fn own_name(line: &Line<'_>) -> Name {
     name(line.setting("name").unwrap_or(line.subject(0)))
 }
 
-/// `node:a`, `leader:a`, `local:a`, `user:root`, `program:token`.
+/// Parses `node:a`, `leader:a`, `local:a`, `user:root`, `program:token`.
 pub fn actor(world: &mut World, text: &str) -> Actor {
     match text.split_once(':').expect("as=KIND:NAME") {
         ("node", name) => Actor::Node(world.node(name)),
@@ -48,7 +48,7 @@ pub fn actor(world: &mut World, text: &str) -> Actor {
     }
 }
 
-/// `team:water,old:-`.
+/// Parses label changes such as `team:water,old:-`, where `-` removes the label.
 fn labels(text: &str) -> LabelChanges {
     let parts = text.split(',').filter(|part| !part.is_empty());
     let changes = parts.map(|part| {
@@ -59,7 +59,7 @@ fn labels(text: &str) -> LabelChanges {
     changes.collect()
 }
 
-/// `label KIND NAME labels=…`; and any command with `labels=…`, `description=…` or `tag=…`: `read` is what it is like now.
+/// Parses `label KIND NAME labels=…`, and commands with `labels=`, `description=` or `tag=` (`read`: the current ETag).
 fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     let labels = labels(line.setting("labels").unwrap_or_default());
     let description = line.setting("description").map(str::to_owned);
@@ -96,7 +96,7 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     ))
 }
 
-/// The command, and who asks unless the line says otherwise.
+/// Parses a line into its command and its default actor.
 pub fn command(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
     amended(world, line).unwrap_or_else(|| plain(world, line))
 }
@@ -182,7 +182,7 @@ fn create_flavor(world: &mut World, flavor: &str, size: &str) -> CreateFlavor {
     CreateFlavor { id, name: name(flavor), resources: resources(size), nesting: false }
 }
 
-/// `vcpus/memory_mib/disk_mib`.
+/// Parses `vcpus/memory_mib/disk_mib`.
 pub fn resources(text: &str) -> Resources {
     let parts: Vec<u64> = text.split('/').map(|part| part.parse().expect("v/m/d are numbers")).collect();
     let [vcpus, memory_mib, disk_mib] = parts[..] else { panic!("{text}: vcpus/memory/disk") };
@@ -229,7 +229,7 @@ fn tenancy(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-/// `_` stands for a space and `x*N` for N times x: words of a script have no spaces and stay short.
+/// Expands `_` to a space and `x*N` to N times x, so that script arguments stay short and have no spaces.
 pub fn text(word: &str) -> String {
     match word.split_once('*') {
         Some((part, times)) => part.repeat(times.parse().expect("x*N")),
@@ -237,7 +237,7 @@ pub fn text(word: &str) -> String {
     }
 }
 
-/// `vms:1,vcpus:2`; the rest as by default.
+/// Parses a quota such as `vms:1,vcpus:2`. Other limits keep their defaults.
 fn quota(text: &str) -> Quota {
     let mut quota = Quota::default();
     for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -256,7 +256,7 @@ fn quota(text: &str) -> Quota {
     quota
 }
 
-/// `hardware VM tpm=on|off cd=IMAGE`.
+/// Parses `hardware VM tpm=on|off cd=IMAGE`.
 fn change_hardware(world: &mut World, line: &Line<'_>) -> Command {
     let vm = VmId::from_u128(world.number("vm", line.subject(0)));
     let cd = line.setting("cd").map(|image| ImageId::from_u128(world.number("image", image)));
@@ -405,7 +405,7 @@ fn scheduler(world: &mut World, line: &Line<'_>) -> Option<Command> {
     })
 }
 
-/// `observers=a:3000,c:-`.
+/// Parses `observers=a:3000,c:-`.
 fn evidence(world: &mut World, line: &Line<'_>) -> Evidence {
     let observers = line.setting("observers").unwrap_or("").split(',').filter(|part| !part.is_empty());
     let observers = observers.map(|part| {
@@ -416,7 +416,7 @@ fn evidence(world: &mut World, line: &Line<'_>) -> Evidence {
     Evidence { leader_silence_ms: line.number("silence").unwrap_or(2_500), observers }
 }
 
-/// What the line says, or the VM's own.
+/// The epoch given by `epoch=`, or else the VM's own.
 fn epoch(world: &World, line: &Line<'_>, vm: VmId) -> Epoch {
     if let Some(epoch) = line.number("epoch") {
         return Epoch(epoch);
@@ -427,7 +427,7 @@ fn epoch(world: &World, line: &Line<'_>, vm: VmId) -> Epoch {
     placed.or_else(evicted).unwrap_or_default()
 }
 
-/// `report NODE WHAT SUBJECT …`.
+/// Parses `report NODE WHAT SUBJECT …`.
 fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
     if let Some(report) = storage_reports::report(world, line).or_else(|| apps::report(world, line)) {
         return vec![report];

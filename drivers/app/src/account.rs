@@ -16,7 +16,7 @@ pub(crate) fn sandbox_id(id: u64) -> u32 {
 
 pub(crate) struct Account {
     pub(crate) user: User,
-    /// `USER` and `HOME`, if the image knows them.
+    /// The variables `USER` and `HOME`, if the image defines this user.
     pub(crate) variables: Vec<(&'static str, String)>,
 }
 

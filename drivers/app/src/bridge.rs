@@ -147,7 +147,7 @@ fn mac(host: u8) -> String {
     format!("02:00:00:00:00:{host:02x}")
 }
 
-/// Fails if the address is in use.
+/// Connects the namespace `inner` to the bridge in `outer`. Fails if the address is in use.
 async fn connect(spec: &Spec, outer: &str, inner: &str, card: &str, host: u8) -> io::Result<()> {
     let mtu = if spec.inputs.mtu == 0 { MTU_DEFAULT } else { spec.inputs.mtu };
     let peer = format!("peer name {card} address {} mtu {mtu} netns {inner}", mac(host));

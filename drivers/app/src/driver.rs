@@ -1,4 +1,4 @@
-//! What `scpd` calls. All state is in files, so a new `scpd` continues where the last one stopped.
+//! The driver that `scpd` calls. All state is in files, so a new `scpd` continues where the last one stopped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -248,7 +248,7 @@ impl Instances {
             let dir = File::open(&paths.run)?;
             match UnixStream::connect(through(&dir).join(TERMINAL_SOCKET)).await {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => sleep(POLL_INTERVAL).await,
-                // The socket refuses between `bind` and `listen`, and again once it has a client, whose start is recorded.
+                // The socket refuses clients between `bind` and `listen`, and after its first, whose start is recorded.
                 Err(error)
                     if error.kind() == io::ErrorKind::ConnectionRefused && !paths.outcome().exists() =>
                 {
@@ -382,7 +382,7 @@ impl Instances {
     }
 }
 
-/// Returns `None` if the instance is absent.
+/// Reads an instance's state. Returns `None` if the instance is absent.
 fn state(paths: &Paths) -> io::Result<Option<InstanceRun>> {
     state_with(paths, process::find(&paths.pid()))
 }

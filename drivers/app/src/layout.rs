@@ -306,7 +306,7 @@ pub(crate) fn key_of(name: &str) -> Option<InstanceKey> {
     Some(InstanceKey { app: app.parse().ok()?, epoch: Epoch(epoch.parse().ok()?) })
 }
 
-/// Returns `None` if the file does not exist.
+/// Reads a JSON file. Returns `None` if it does not exist.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let Some(bytes) = found(fs::read(path))? else { return Ok(None) };
     Ok(Some(serde_json::from_slice(&bytes)?))

@@ -88,7 +88,7 @@ impl Log {
         while let Ok(length @ 1..) = output.read(&mut chunk).await {
             self.write_output(&chunk[..length], &mut line);
             if lock(&self.rate).bytes >= BYTES_A_SECOND_MAX {
-                // This also bounds the CPU time spent on discarding output.
+                // The pause also bounds the CPU time spent on discarding output.
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
             }
         }

@@ -1,4 +1,4 @@
-//! An instance's network namespace, and its card.
+//! An instance's network namespace and NIC.
 
 use std::{
     io,

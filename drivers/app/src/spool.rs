@@ -216,7 +216,7 @@ impl Spool {
     }
 }
 
-/// Replication. Files are copied as they are, so a locked node can hold replicas.
+/// Replication of the mail queue. Files are copied encrypted, so a locked node can hold replicas.
 impl Spool {
     pub(crate) fn socket(&self) -> PathBuf {
         self.run.join("mail-keys/sync")

@@ -124,7 +124,7 @@ fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<
     Ok(all.into_iter().filter_map(mount).collect())
 }
 
-/// The upper and the work directory.
+/// Opens the upper and the work directory of a root's overlay.
 fn layers(roots: &Tree, name: &str, first_id: u32) -> io::Result<[File; 2]> {
     // An import restores neither file owners nor whiteouts, so treat an imported root as if it belonged to
     // another image.

@@ -201,7 +201,7 @@ pub(crate) fn hosts(spec: &Spec) -> String {
     for host in former.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
         hosts += &format!("{} {host}\n", relay.unwrap_or(std::net::Ipv4Addr::LOCALHOST));
     }
-    // A Compose file's `extra_hosts`.
+    // Add the entries of a Compose file's `extra_hosts`.
     let extra =
         spec.order.service.as_ref().and_then(|it| spec.order.env.get(&format!("{it}/SCP_EXTRA_HOSTS")));
     for (host, address) in

@@ -1,4 +1,4 @@
-//! What a sandbox gets of the node's own packages.
+//! Makes the node's own packages available in a sandbox.
 
 use std::{
     fs, io,
@@ -42,7 +42,7 @@ pub(super) fn link_node(paths: &Paths, root: &Tree) -> io::Result<Vec<Bind>> {
     fs::create_dir(&usr)?;
     mount_bind("/usr", &usr)?;
     mount_change(&usr, MountPropagationFlags::PRIVATE)?;
-    // /usr/sbin with one more file.
+    // Mount an overlay of /usr/sbin, to add the link `sendmail`.
     let sbin = paths.disk().join("sbin");
     fs::create_dir(&sbin)?;
     overlay(paths, Path::new("/usr/sbin"), &sbin, 0)?;

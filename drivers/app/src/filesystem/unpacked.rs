@@ -40,7 +40,7 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 pub(super) enum Content {
     Package,
     Image,
-    /// An image with the owners of its files.
+    /// An image whose files keep their owners.
     OwnedImage,
     Root,
     /// A package with the images of its services.

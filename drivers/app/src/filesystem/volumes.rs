@@ -51,7 +51,7 @@ struct Mount {
 /// One service's use of a mount source.
 struct Usage {
     source: PathBuf,
-    /// The image's directory at the target.
+    /// The image's directory at the mount point, which can seed the volume.
     seed: Option<File>,
     /// The user and group that write, or `None` if the mount is read-only.
     writer: Option<(u32, u32)>,
@@ -155,7 +155,7 @@ pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
     if service.is_read_only {
         read_only.push(root.dir("")?);
     }
-    // Make them read-only last, because mount points may have to be created in them.
+    // Make mounts read-only last, because mount points may have to be created in them.
     for mounted in read_only {
         mount_remount(through(&mounted), MountFlags::BIND | MountFlags::RDONLY | FLAGS, "")?;
     }
@@ -167,14 +167,14 @@ fn open(tree: &Tree, path: &Path) -> io::Result<File> {
     tree.file(path).or_else(|_| tree.dir(path))
 }
 
-/// Returns the new mount. Without a source it is a tmpfs, whose pages count as the service's memory.
+/// Mounts `source` at `target`, or else a tmpfs, which counts as the service's memory. Returns the new mount.
 fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::Result<File> {
     let is_file = source.as_ref().map(File::metadata).transpose()?.is_some_and(|it| it.is_file());
     if is_file && !root.has(target) {
         let (_dir, entry) = root.entry(target)?;
         match File::create_new(entry) {
             Ok(file) => root.give(&file),
-            // Another service that shares the directory created it first.
+            // Another service that shares the directory created the mount point first.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }

@@ -34,7 +34,7 @@ pub(crate) struct ImageConfig {
     pub(crate) healthcheck: Option<Healthcheck>,
     /// The reference that the image was pulled from, with its digest.
     pub(crate) reference: Option<String>,
-    /// The start of the digest of its configuration, as in `docker images`.
+    /// The image's id: a prefix of its configuration's digest, as in `docker images`.
     pub(crate) id: Option<String>,
     exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
     volumes: Option<BTreeMap<String, serde_json::Value>>,
@@ -73,7 +73,7 @@ impl ImageConfig {
         self
     }
 
-    /// The absolute paths of the directories that hold its data. Volumes for sockets and temporary files hold none.
+    /// The absolute paths of the image's data volumes, without those for sockets and temporary files.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = PathBuf> {
         let all = self.volumes.iter().flat_map(BTreeMap::keys).map(|path| Path::new("/").join(path));
         all.filter(|path| !path.ancestors().any(is_temporary))
@@ -91,7 +91,7 @@ struct ConfigFile {
     config: Option<ImageConfig>,
 }
 
-/// An index or a manifest.
+/// An OCI image index or manifest.
 #[derive(Deserialize)]
 struct Document {
     #[serde(default)]
@@ -158,7 +158,7 @@ fn parts(layout: &Tree) -> io::Result<Parts> {
     Err(io::Error::other(format!("index.json lists no image for {}", architecture())))
 }
 
-/// Returns the [`ImageConfig`] as JSON.
+/// Applies an image's layers to a new directory. Returns the [`ImageConfig`] as JSON.
 pub(super) fn apply_layers(transfer: &Transfer, kind: Kind) -> io::Result<String> {
     let layout = Tree::rooted(&transfer.from, None)?;
     let parts = parts(&layout)?;

@@ -77,7 +77,7 @@ pub(super) fn user_namespace(map: &str) -> io::Result<File> {
     namespace.context("cannot create a user namespace")
 }
 
-/// Also allows executing programs, which the server's own mount forbids.
+/// Makes the mount idmapped. Also allows executing programs, which the server's own mount forbids.
 #[expect(unsafe_code, reason = "rustix has no mount_setattr")]
 fn map_ids(mount: &OwnedFd, users: &File) -> io::Result<()> {
     let attributes = libc::mount_attr {

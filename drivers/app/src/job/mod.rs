@@ -38,7 +38,7 @@ pub(crate) enum Job {
     /// Applies layers with their owners and modes, as the sandbox's root. `owner` is the first of the
     /// sandbox's IDs.
     ApplyOwnedLayers(Transfer),
-    /// The reverse of `Unpack`.
+    /// Packs a directory into a zstd-compressed tar archive.
     Pack(Transfer),
     MountShare(MountShare),
     /// Seeds a share without mounting it. A regular file is left unchanged.

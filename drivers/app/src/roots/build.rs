@@ -77,7 +77,7 @@ impl Instances {
     }
 }
 
-/// Lines of apt's configuration, and the port that they name.
+/// Returns apt's proxy options, and the loopback port that they refer to.
 async fn proxy_options(mirror: Option<&str>) -> io::Result<(Vec<String>, Option<Loopback>)> {
     const NAMES: [&str; 2] = ["Acquire::http::Proxy", "Acquire::https::Proxy"];
     let Some(proxy) = outbound::setting() else {
@@ -129,7 +129,7 @@ impl RootBuild {
         built.map(|_| file)
     }
 
-    /// Returns the packages that a simulation lists.
+    /// Runs `mmdebstrap`. For a simulated run, returns the packages that it lists.
     async fn run(&self, options: &[&str], output: Stdio) -> io::Result<BTreeSet<String>> {
         self.clean().await?;
         fs::create_dir(&self.dir)?;

@@ -119,7 +119,7 @@ pub(crate) fn mount_below_prefix(program: &Program, files: &Filesystem) -> io::R
 
 fn directories(site: &Site, documents: &str) -> io::Result<String> {
     let (prefix, program) = (&site.prefix, &site.spec.order.program);
-    // No alias, so that DOCUMENT_ROOT followed by a URL's path is the file.
+    // Use no `Alias`, so that DOCUMENT_ROOT followed by a URL's path is the file's path.
     let is_in_place = prefix.is_empty() || program.serving.is_some() && program.runtime == Runtime::Php;
     let parent = documents.strip_suffix(prefix.as_str()).filter(|it| is_in_place && !it.is_empty());
     let top = parent.map_or_else(|| format!("{PLATFORM_DIR}/www"), str::to_owned);

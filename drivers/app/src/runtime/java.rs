@@ -39,7 +39,7 @@ pub(super) async fn prepare(site: &Site<'_>, launch: &mut Launch) -> io::Result<
     *options = format!("-Xmx{heap_mib}m -XX:+ExitOnOutOfMemoryError -Djava.awt.headless=true {options}");
     let has = |name: &str| site.files.root.has(format!("{CODE_DIR}/{name}"));
     if !has("app.war") && has("app.jar") {
-        // Spring Boot reads both, and Quarkus and Micronaut read `PORT` if they are configured to.
+        // Spring Boot reads both variables. Quarkus and Micronaut read `PORT` if they are configured to.
         environment.entry("SERVER_FORWARD_HEADERS_STRATEGY".into()).or_insert("native".into());
         launch.process.arguments = shell("SERVER_PORT=$PORT exec java $JAVA_OPTS -jar app.jar");
         return Ok(Server::OwnServer);
@@ -111,7 +111,7 @@ fn configure_tomcat(site: &Site) -> io::Result<()> {
         .map_or(Ok(()), |tool| own.link(format!("{BASE}/lib/migration.jar"), &tool))
 }
 
-/// Also extracts the `shared` directories of a packed WAR.
+/// Whether the WAR uses `javax.servlet`. Also extracts the `shared` directories of a packed WAR.
 async fn uses_javax(site: &Site<'_>, war: &str, shared: Vec<PathBuf>) -> io::Result<bool> {
     let (spec, code) = (site.spec, site.spec.paths().root().join(relative(CODE_DIR)?));
     let inspect = Job::InspectWar { code, war: war.into(), shared, owner: spec.owner() };

@@ -25,7 +25,7 @@ pub(super) fn configure(site: &Site, launch: &mut Launch) -> io::Result<()> {
         ("post_max_size", "128M"),
         // Without `E`, `$_ENV` is empty.
         ("variables_order", "EGPCS"),
-        // Otherwise old pages that start with `<?` are sent as text.
+        // Allow short tags, or old pages that start with `<?` would be sent as text.
         ("short_open_tag", "On"),
         ("display_errors", "Off"),
         ("log_errors", "On"),

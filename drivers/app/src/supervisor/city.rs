@@ -16,7 +16,7 @@ use crate::{
 /// Path of the CA bundle inside a sandbox.
 pub(crate) const CA_BUNDLE: &str = "/run/scp/ca-certificates.crt";
 const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
-/// The bundle that an image came with.
+/// Name of the copy of the image's original CA bundle.
 const IMAGE_BUNDLE: &str = "image-certificates.crt";
 
 pub(super) fn read(instance: &Instance) -> City {

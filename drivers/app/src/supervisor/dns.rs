@@ -111,10 +111,10 @@ fn find(hosts: &str, name: &str) -> Option<Ipv4Addr> {
     lines.find(|it| it.1.split(' ').any(|host| host.eq_ignore_ascii_case(name)))?.0.parse().ok()
 }
 
-/// `query` ends with its question. Without an address, the reply is a failure.
+/// Builds the reply to `query`, which ends with its question. Without an address, it reports a failure.
 fn reply(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
     let mut reply = query.to_vec();
-    // The flags QR and RA, and the query's RD.
+    // Set the flags QR and RA, and copy RD from the query.
     reply[2] = 0x80 | (query[2] & 0x01);
     reply[3] = 0x80 | if address.is_some() { NO_ERROR } else { SERVER_FAILURE };
     reply[6..HEADER_BYTES].fill(0);

@@ -1,8 +1,8 @@
 //! An HTTP server at `PORT`, in front of a process that does not handle static directories, the prefix or TLS itself, or that
 //! listens at another port. Each client connection has its own connection to the process.
 //!
-//! A persistent instance also has it at [`FRONT_PORT`], for the router. It syncs the application's files before it passes a
-//! response on.
+//! For a persistent instance, the server also listens at [`FRONT_PORT`], for the router. It syncs the
+//! application's files before it passes a response on.
 
 use std::{
     io,
@@ -64,7 +64,7 @@ struct Server {
     files: StaticFiles,
     /// The port of the process.
     port: u16,
-    /// The instance's identity, and whether the process itself speaks TLS too.
+    /// The instance's TLS certificate and key. The next field says whether the process itself uses TLS too.
     tls: Option<Identity>,
     has_secure_process: bool,
     syncer: Option<Arc<Syncer>>,
@@ -186,7 +186,7 @@ pub(super) fn empty(status: StatusCode) -> Response<Body> {
     response
 }
 
-/// The rest of a path that is `base` or below it.
+/// Strips `base` from a URL path. Returns `None` unless the path is `base` or below it.
 fn below<'a>(path: &'a str, base: &str) -> Option<&'a str> {
     path.strip_prefix(base).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }

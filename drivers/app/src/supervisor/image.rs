@@ -1,4 +1,4 @@
-//! What an image's configuration asks of its supervisor: `VOLUME`, `STOPSIGNAL` and `HEALTHCHECK`.
+//! Implements an image's `VOLUME`, `STOPSIGNAL` and `HEALTHCHECK`.
 
 use std::{
     cell::Cell,
@@ -79,7 +79,7 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
     Ok(())
 }
 
-/// The web process of an honoured image.
+/// The web process of an image that runs as its own configuration specifies.
 pub(super) struct EntryPoint {
     stop_signal: Signal,
     pub(super) ports: Vec<u16>,
@@ -205,7 +205,7 @@ async fn execute(instance: Arc<Instance>, process: Process, limit: Duration) -> 
     let pid = paths.sandboxes.spawn(&paths.sandbox, &process, ProcessOutput::Pipe(writer)).await?;
     let (status, mut output) = (reap(pid)?, Vec::new());
     let read = async {
-        // The exit status decides, whatever becomes of the output.
+        // Ignore read errors: only the exit status decides the check's result.
         let _ = (&mut reader).take(OUTPUT_BYTES_KEPT).read_to_end(&mut output).await;
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
         std::future::pending().await

@@ -19,7 +19,7 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Starts at a load that is no reason to scale up or down.
+    /// Starts the average at a load that causes no scaling.
     pub(super) fn new() -> Self {
         Self { average: 0.5, load: Load::Normal }
     }

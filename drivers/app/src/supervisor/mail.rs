@@ -27,7 +27,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait for the queue, which `scpd` creates shortly after an application's first instance on the
 /// node.
 const QUEUE_WITHIN_S: u32 = 15;
-/// Long enough for `scpd` to give up on one node, and try the next.
+/// Replication timeout: long enough for `scpd` to give up on one node, and try the next.
 const REPLICATED_WITHIN: Duration = Duration::from_secs(15);
 const NO_RELAY: &str = "the city has no mail relay; an administrator sets one: \
     scpctl app settings --mail-relay smtp://mail.example.org --mail-sender noreply@example.org";

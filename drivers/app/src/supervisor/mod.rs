@@ -226,7 +226,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     if !service_image.as_ref().is_some_and(|it| it.tcp_ports().contains(&mail::PORT)) {
         mail::listen(instance).context("cannot listen for mail in the sandbox")?;
     }
-    // A build's result is the package's own files.
+    // Mount no shares for a build, whose result must contain only the package's own files.
     if !matches!(spec.order.work, Work::Build(_)) {
         let mounts = [
             persistent::inherited(instance).await?,
@@ -252,7 +252,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     Ok(Prepared { sandbox, launch, entry_point, tls, shares, front, syncer })
 }
 
-/// Returns the instance's last state.
+/// Runs the instance's web process, build, task or terminal, and returns its last state.
 async fn work(instance: &Arc<Instance>, prepared: &Prepared) -> io::Result<InstanceRun> {
     let Prepared { sandbox, launch, .. } = prepared;
     let exit = match &instance.spec.order.work {

@@ -25,7 +25,7 @@ const BACKLOG: u32 = 1024;
 
 pub(super) struct Network {
     node: File,
-    /// Where the router connects.
+    /// The instance's namespace, in which the router connects.
     instance: File,
     /// The sandbox's namespace. It is the instance's, except for a service.
     sandbox: File,
@@ -53,7 +53,7 @@ impl Network {
         UdpSocket::from_std(socket)
     }
 
-    /// The calling thread enters the namespace to create a socket.
+    /// Creates a socket in the namespace `within`, which the calling thread enters for that.
     fn create<T>(&self, within: &File, new: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let enter =
             |namespace: &File| move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));

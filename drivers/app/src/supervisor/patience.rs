@@ -7,8 +7,8 @@ use scp_sandbox::Group;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_millis(500);
-/// A tick in which the processes waited for the server counts as one over this divisor, so that every timer
-/// still expires.
+/// Divisor for time that processes spend waiting for the server. That time still counts in part, so that
+/// every timer eventually expires.
 const HELD_UP_DIVISOR: u32 = 8;
 /// Processes count as idle if they use less than one core divided by this.
 const IDLE_DIVISOR: u32 = 1000;

@@ -1,7 +1,7 @@
 //! The files of a persistent application: reaches their share, merges the release, mounts them, and keeps them durable.
 //!
-//! On the share's server, writes stay in the page cache until a [`Syncer`] commits them. A sync that returns is true: the
-//! share's guard kills this process before the file system's disk can fail.
+//! On the share's server, writes stay in the page cache until a [`Syncer`] commits them. A successful sync
+//! can be trusted: the share's guard kills this process before the file system's disk can fail.
 
 use std::{
     convert::Infallible,
@@ -122,7 +122,7 @@ pub(super) async fn mount(instance: &Instance, files: &Filesystem) -> io::Result
         let directory = if is_plain { format!("{DIRECTORY}/{PATHS}{path}") } else { directory_of(path) };
         Mount { path: path.into(), share: persistence.share, directory }
     };
-    // An image may have its own files there.
+    // Mount no home directory for an image with its own user: the image may have files at that path.
     let mut mounts = Vec::from_iter(files.account.is_none().then(|| mount(HOME_DIR)));
     mounts.extend(files.image.is_none().then(|| mount(CODE_DIR)));
     let volumes = files.image.iter().flat_map(|image| image.volumes());

@@ -37,7 +37,7 @@ struct Target {
     is_down: AtomicBool,
 }
 
-/// The port, and the sockets that clients try by default.
+/// An engine's default port and Unix socket paths.
 fn addresses(engine: Engine) -> (u16, [&'static str; 2]) {
     match engine {
         Engine::Postgres => (5432, ["run/postgresql/.s.PGSQL.5432", "tmp/.s.PGSQL.5432"]),
@@ -63,7 +63,7 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         Arc::new(Target { instance, name, socket, greeting, is_down: AtomicBool::new(false) })
     };
     for (engine, binding) in &order.databases {
-        // The list can be long, and the proxy does not need it.
+        // Omit the former hosts: the list can be long, and the proxy does not need it.
         let binding = &Binding { former_hosts: Vec::new(), ..binding.clone() };
         let greeting = format!("bound {}\n", serde_json::to_string(binding)?);
         let (proxy, (port, sockets)) =

@@ -93,7 +93,7 @@ fn log_pipe(instance: &Arc<Instance>) -> io::Result<(OwnedFd, JoinHandle<()>)> {
 }
 
 impl Sandbox {
-    /// An `entry_point` becomes the first process, and waits for [`Self::start`].
+    /// Creates the sandbox. An `entry_point` becomes its first process, and waits for [`Self::start`].
     pub(super) async fn create(
         instance: &Arc<Instance>,
         binds: Vec<Bind>,
@@ -196,7 +196,7 @@ impl Sandbox {
         self.group.oom_kills().unwrap_or_default()
     }
 
-    /// All processes except the first.
+    /// The sandbox's processes, except its first.
     fn processes(&self) -> Vec<Pid> {
         self.group.processes().into_iter().filter(|pid| *pid != self.first).collect()
     }

@@ -34,7 +34,7 @@ pub(super) fn reveal_arguments(order: &mut EnsureInstance) {
     order.env.retain(|name, _| !name.split_once('/').is_some_and(|it| it.1.starts_with(ARGUMENT_PREFIX)));
 }
 
-/// Returns when the process has ended.
+/// Runs the service's process until it exits.
 pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
     tokio::select! {
         ended = run(instance, prepared) => ended,

@@ -65,7 +65,7 @@ impl Drop for OpenFile {
 }
 
 impl StaticFiles {
-    /// Returns `None` if there is no such file; the process then gets the request.
+    /// Serves a static file. Returns `None` if it does not exist; the application then gets the request.
     pub(super) async fn serve(
         &self,
         method: &Method,

@@ -60,7 +60,7 @@ pub(super) async fn watch(instance: &Instance) -> Infallible {
     if order.program.runtime == Runtime::Oci || order.persistence.is_some() {
         return std::future::pending().await;
     }
-    // An added root is the first overlay.
+    // Find the package's overlay, which is the second if the instance has an added root.
     let upper = instance.paths.layers(usize::from(order.root.is_some())).join("upper");
     let mut reported = BTreeSet::new();
     loop {

@@ -1,4 +1,4 @@
-//! The life of a web process.
+//! Starts, monitors, restarts and stops a web process.
 //!
 //! ```text
 //!  Starting ──a good check──▶ Healthy ◀──any response── Unhealthy
@@ -46,7 +46,7 @@ pub(super) const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Time allowed for a process to exit after its last request.
 const EXIT_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns only if the process does not become healthy.
+/// Runs and monitors the web process. Returns only if it does not become healthy.
 pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
     let (sandbox, process) = (&prepared.sandbox, &prepared.launch.process);
     instance.log.note(&format!("starting release {}", instance.spec.order.release));
@@ -277,7 +277,7 @@ impl<'a> Watch<'a> {
         }
     }
 
-    /// Also logs when the kernel kills a worker, which the main process survives.
+    /// Measures the load. Also logs when the kernel kills a worker, which the main process survives.
     async fn measure(&self) -> Infallible {
         let sandbox = &self.prepared.sandbox;
         let sample = || (Instant::now(), sandbox.group().cpu_time().unwrap_or_default(), sandbox.oom_kills());

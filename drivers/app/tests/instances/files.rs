@@ -1,4 +1,4 @@
-//! Archives with odd contents, links at mount points, and the bounds on disk space, and shares that fail.
+//! Tests of unusual archives, links at mount points, disk space limits, and failing shares.
 
 use std::{fs, path::Path};
 
@@ -19,7 +19,7 @@ crate::tests!(
     nightly: an_instance_whose_share_has_died_becomes_absent
 );
 
-/// Each entry is a type, a path, and the content or a link's target.
+/// Builds a tar archive. Each entry is a type, a path, and the content or a link's target.
 pub fn tar(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
     let mut archive = Builder::new(Vec::new());
     for (kind, path, text) in entries {
@@ -120,7 +120,7 @@ async fn a_share_that_does_not_answer_blocks_neither_the_driver_nor_a_removal() 
     let node = Node::new();
     let mut app = node.app(Runtime::Static, &[]);
     let dir = share(&node, &mut app, "uploads", "uploads");
-    // Its session never runs.
+    // The FUSE session is never run, so every access to the share blocks.
     let _session = fuser::Session::new(EmptyShare, &dir, &[fuser::MountOption::AllowOther]).unwrap();
     node.ensure(&app).await;
     let jobs = format!("pgrep -P {} -f MountShare || true", node.supervisor(&app).as_raw_nonzero());

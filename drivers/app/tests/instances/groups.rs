@@ -44,7 +44,7 @@ fn writable(source: MountSource) -> ServiceMount {
     ServiceMount { source, is_read_only: false }
 }
 
-/// A build's result, and its share.
+/// Returns an application built from a bundle of services, and the path of its share.
 fn bundle(node: &Node) -> (App, PathBuf) {
     let (dir, image) = (node.files(&[("motd", "hello\n")]), image_files(node, json!({})));
     let name = format!("$(printf %s {IMAGE} | sha256sum | cut -c-16)");

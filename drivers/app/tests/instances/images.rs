@@ -59,7 +59,7 @@ fn command(script: &str) -> Value {
     json!(["/bin/sh", "-ec", script])
 }
 
-/// This process stands for the share's server. Returns the share's files.
+/// Gives the application a local share, with this process as its server. Returns the share's directory.
 pub fn make_persistent(node: &Node, app: &mut App) -> PathBuf {
     let dir = node.new_dir();
     let path = node.dir.path().join("run/share");
@@ -145,7 +145,7 @@ async fn an_image_keeps_the_owners_in_its_volume() {
     let seeded = ". 999:998 2750\nindex.html 999:998 600\nlink 999:998 777";
     assert_eq!(node.output(&app, &format!("{list}; echo new >index.html")).await, seeded);
     assert_eq!(sh(&files, "stat -c %u persistent/paths/srv/index.html"), "999");
-    // As after an import, which knows no owners.
+    // Reset the files' owners, as an import does.
     sh(&files, "chown -Rh 65534:65534 persistent");
     assert_eq!(node.output(&app, &format!("{list}; cat index.html")).await, format!("{seeded}\nnew"));
 

@@ -57,7 +57,7 @@ async fn a_task_never_runs_twice_and_a_web_instance_is_absent_after_a_reboot() {
     let is_interrupted = |run| matches!(run, InstanceRun::Failed { why, .. } if why.contains("interrupted"));
     until("the task to fail", async || is_interrupted(node.state(&task)?).then_some(())).await;
 
-    // What a reboot does: no process, mount or file in /run is left, and unsynced files may be damaged.
+    // Simulate a reboot: no process, mount or file in /run is left, and unsynced files may be damaged.
     let reboot = "until ! pgrep -f \"app-instanc[e] $PWD\"; do :; done
         for name in $(ls run/apps/sandboxes/runc); do runc --root run/apps/sandboxes/runc delete --force $name; done
         umount -l run; mount -t tmpfs -o mode=755 tmpfs run; ip -all netns delete; truncate -s 0 data/unpacked/*/tree/*";
@@ -87,7 +87,7 @@ async fn a_start_that_fails_names_its_cause() {
     not_found.order.program.health.timeout_s = 3;
     let mut old = node.app(Runtime::Php, &[]);
     old.order.program.root = Some("php7.4".parse().unwrap());
-    // In this test's mount namespace.
+    // Hide Tomcat. This affects only the test's mount namespace.
     sh(node.dir.path(), "[ ! -d /usr/share/tomcat10 ] || mount -t tmpfs tmpfs /usr/share/tomcat10");
     let cases = [
         (with_command(&node, "exit 0"), "the process exited with status 0"),
@@ -123,7 +123,7 @@ async fn a_crashed_or_silent_process_is_restarted_and_an_error_page_is_not() {
             (is_healthy && node.log(&app).rsplit(cause).next()?.contains("[scp] healthy")).then_some(())
         };
         until("the restart", is_back).await;
-        // In place: its files are still there.
+        // The process was restarted in place, so its files still exist.
         assert_eq!(app.get("/").await, "up 500");
     }
 }
@@ -224,7 +224,7 @@ async fn logs_are_masked_merged_and_bounded() {
     assert_eq!(node.driver.logs(node.app, 0, 2), own[2..]);
     assert_eq!(node.driver.logs(node.app, own[0].time_us, 100), own[1..]);
 
-    // Both files are almost full.
+    // Fill both log files almost to their limit.
     for name in ["instances.log", "instances.log.1"] {
         fs::write(dir.join(name), vec![b'\n'; (4 << 20) - 1000]).unwrap();
     }
@@ -252,7 +252,7 @@ async fn retain_deletes_only_what_is_neither_named_nor_used() {
     node.driver.retain(&BTreeSet::new(), &[apps[1].order.code].into()).unwrap();
     assert_eq!(sh(&node.config.data, "find unpacked -type f -printf '%f\\n' | sort"), "named\nused");
     assert!(node.log(&apps[2]).contains("ran"));
-    // Nobody will order or remove it again: its supervisor died before the task started, two minutes ago.
+    // Simulate an abandoned instance: its supervisor died two minutes ago, before the task started.
     let abandon = "until ! pgrep -f \"app-instanc[e] $PWD\"; do :; done
         rm data/instances/*/outcome run/apps/instances/*/state; touch -d -2min run/apps/instances/*/*";
     sh(node.dir.path(), abandon);

@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 use runner::Test;
 
-/// Mounts are shared, as under systemd, but with nobody outside.
+/// Script that isolates a test. Mounts are shared, as under systemd, but do not propagate outside.
 const ISOLATE: &str = "mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && mount --make-rshared / \
     && ip link set lo up && exec \"$0\"";
 

@@ -1,4 +1,4 @@
-//! A node for one test, and the packages and requests of its user.
+//! Test fixture: a node, with helpers that build packages and send requests.
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,7 +21,7 @@ use scp_model::{
 };
 use tokio::time::{Instant, sleep};
 
-/// Generous, for a loaded machine.
+/// Timeout of a test's waits. It is generous, for a loaded machine.
 const DEADLINE: Duration = Duration::from_secs(240);
 pub const HOST: &str = "shop.example.org";
 
@@ -34,14 +34,14 @@ pub struct Node {
     keys: RefCell<Vec<InstanceKey>>,
 }
 
-/// An order and its inputs.
+/// An instance's desired state and inputs.
 #[derive(Clone)]
 pub struct App {
     pub order: EnsureInstance,
     pub inputs: Inputs,
 }
 
-/// Differs between tests that run at the same time, because control groups are named after it.
+/// Returns an id that differs between concurrent tests, because cgroups are named after it.
 pub fn id(number: u32) -> ResourceId {
     format!("{:08x}-0000-7000-8000-{number:012x}", std::process::id()).parse().unwrap()
 }
@@ -106,7 +106,7 @@ impl Node {
         dir
     }
 
-    /// Stands for the image store.
+    /// Stores an archive as the image store would, and returns its digest and path.
     pub fn store(&self, archive: &Path) -> (Digest, PathBuf) {
         let stored = self.dir.path().join(format!("archive-{}", self.next()));
         fs::copy(archive, &stored).unwrap();
@@ -179,7 +179,7 @@ impl Node {
         self.driver.observe().unwrap().into_iter().find(|fact| fact.key == app.order.key).map(|fact| fact.run)
     }
 
-    /// Starts it, and returns its first state after `Starting`.
+    /// Starts the instance, and returns its first state after `Starting`.
     pub async fn run(&self, app: &App) -> InstanceRun {
         self.ensure(app).await;
         let left = async || {
@@ -193,7 +193,7 @@ impl Node {
         assert!(matches!(run, InstanceRun::Healthy(_)), "{run:?}");
     }
 
-    /// Why it fails.
+    /// Runs an instance that must fail, and returns the reason.
     pub async fn failure(&self, app: &App) -> String {
         match self.run(app).await {
             InstanceRun::Failed { why, .. } => why,
@@ -201,7 +201,7 @@ impl Node {
         }
     }
 
-    /// What a successful task prints.
+    /// Runs a task that must succeed, and returns its output.
     pub async fn output(&self, app: &App, command: &str) -> String {
         let task = self.task(app, command);
         assert_eq!(self.run(&task).await, InstanceRun::Succeeded, "{command}");
@@ -249,7 +249,7 @@ impl Drop for Node {
 }
 
 impl App {
-    /// A request as the router sends it. Returns the body, a blank and the status.
+    /// Sends a GET request as the router would. Returns the body, a space and the status.
     pub async fn get(&self, path: &str) -> String {
         self.curl(path, &[]).await
     }
@@ -273,7 +273,7 @@ impl App {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// The status, and where it redirects to.
+    /// Requests a path, and returns the response's status and redirect target.
     pub async fn status(&self, path: &str) -> String {
         self.curl(path, &["-o", "/dev/null", "-w", "%{http_code} %header{location}"])
             .await

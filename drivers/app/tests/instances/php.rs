@@ -86,7 +86,7 @@ async fn a_broken_page_fails_the_instance_with_its_cause() {
         [("<?php missing();", "GET / returned 500 Internal Server Error"), ("<?php ", "an empty page")];
     let fails = async |(page, cause): (&str, &str)| {
         let mut app = node.app(Runtime::Php, &[("index.php", page)]);
-        // Includes the start of Apache and PHP, from a cold disk on a loaded machine.
+        // The timeout includes the start of Apache and PHP, from a cold disk on a loaded machine.
         app.order.program.health.timeout_s = 10;
         let why = node.failure(&app).await;
         assert!(why.contains(cause), "{why}");
@@ -97,7 +97,7 @@ async fn a_broken_page_fails_the_instance_with_its_cause() {
     assert!(matches!(node.ensure(&apps[0]).await, InstanceRun::Failed { .. }));
 }
 
-/// Answers each connection with its first two lines.
+/// Listens at `socket`, and echoes the first two lines of each connection.
 pub fn echo_two_lines(socket: &std::path::Path) {
     let listener = UnixListener::bind(socket).unwrap();
     tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! What is fetched from this machine's registries: dependencies, and the root for PHP 7.4.
+//! Tests that download from this machine's package registries: dependencies, and the root for PHP 7.4.
 
 use std::{pin::pin, sync::Arc};
 
@@ -18,12 +18,12 @@ use crate::{
 
 crate::tests!(; nightly: pip_and_npm_fetch_through_the_card, the_detected_command_of_python_serves_slow_clients, php_7_4_runs_what_8_does_not);
 
-/// The network of the process that started this test.
+/// The network namespace of the test's parent process.
 fn outside() -> Namespace {
     Namespace::of_process(rustix::process::getppid().unwrap()).unwrap()
 }
 
-/// An HTTPS proxy, which is all the network that a build has here. Returns its port.
+/// Starts an HTTPS proxy, which is a build's only network access here. Returns its port.
 async fn proxy() -> u16 {
     let (listener, outside) = (TcpListener::bind("0.0.0.0:0").await.unwrap(), Arc::new(outside()));
     let port = listener.local_addr().unwrap().port();
@@ -109,7 +109,7 @@ async fn the_detected_command_of_python_serves_slow_clients() {
     let web = built_online(&node, &app).await;
     node.start(&web).await;
     assert_eq!(crate::serving::statuses_of_large_requests(&web, "/").await, ["200", "200"]);
-    // Longer than gunicorn lets a worker without threads live.
+    // These uploads take longer than gunicorn's timeout for a worker without threads.
     let file = format!("@{}", dir.join("upload").display());
     let options = ["--limit-rate", "1k", "--data-binary", &file];
     let uploads = pin!(futures::future::join_all([(); 4].map(|()| web.curl("/", &options))));

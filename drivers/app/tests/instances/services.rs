@@ -1,4 +1,4 @@
-//! What the node and the city provide to an instance: its card, mail, trusted certificates and terminals.
+//! Tests of what the node and the city provide to an instance: NIC, mail, CA certificates and terminals.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ crate::tests!(
 pub const GATEWAY: &str = "10.9.0.1";
 pub const ADDRESS: &str = "10.9.0.5";
 
-/// The test's own namespace stands for the project's network.
+/// Gives the instance a NIC. The test's own namespace acts as the project's network.
 pub fn add_card(app: &mut App) {
     let address = |address: &str, subnet: &str, gateway: &str| CardAddress {
         address: address.parse().unwrap(),
@@ -84,7 +84,7 @@ pub fn relay(node: &Node, ca_pem: &str) {
     node.driver.set_city(&City { mail, ca_pem: ca_pem.into(), ..City::default() }).unwrap();
 }
 
-/// Creates an application's queue. The result reads its recipients and messages.
+/// Creates an application's mail queue. Returns a function that reads the queued recipients and messages.
 pub fn mail_queue(node: &Node, app: &App) -> impl Fn() -> String + use<> {
     let (spool, app) = (node.driver.spool(), app.order.key.app);
     spool.open(app, scp_model::Digest([9; 32])).unwrap();

@@ -23,7 +23,7 @@ const PRIVATE: &str = "shop.sql backup/2019.SQL.gz a.sql.tar.gz visitors.sqlite 
 const PUBLIC: &str = "a.pdf a.zip a.csv a.tar.gz sql.txt a.sql.html a.sql/b.txt id_rsa.pub a.php.js catalog blog-1 \
     .well-known/security.txt open/schema.sql open/.hidden one.sql a.keystore";
 
-/// A package with all of these files below a directory, and the rules for it.
+/// Builds a package with the test files below `directory`, and with its serving rules.
 fn package(node: &Node, runtime: Runtime, directory: &str, more: &[(&str, &str)]) -> App {
     let names = PRIVATE.split_whitespace().chain(PUBLIC.split_whitespace());
     let paths: Vec<String> = names.map(|name| format!("{directory}{name}")).collect();
@@ -136,7 +136,7 @@ async fn a_login_file_and_a_fallback_page_are_obeyed() {
     }
 }
 
-/// The status for a header and for a query of almost the router's limit.
+/// The response statuses for a header and for a query that are just below the router's size limit.
 pub async fn statuses_of_large_requests(app: &App, path: &str) -> [String; 2] {
     let (large, quiet) = ("x".repeat(65_000), ["-o", "/dev/null", "-w", "%{http_code}"]);
     let cookie = format!("Cookie: a={large}");

@@ -53,7 +53,7 @@ pub(super) enum Entry {
 }
 
 impl Entry {
-    /// Does not follow a link at the end of the path.
+    /// Reads the entry at `path`, without following a symlink at its end.
     pub(super) fn read(path: &Path) -> io::Result<Self> {
         let read = || match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::Absent),
@@ -175,7 +175,7 @@ impl Manifest {
     }
 }
 
-/// Returns `None` if the file does not exist.
+/// Reads a JSON file. Returns `None` if it does not exist.
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -78,7 +78,7 @@ pub(crate) struct MergeJob {
 pub(crate) enum Operation {
     /// Does the slow part of a merge, while the application runs. Returns a [`Report`].
     Stage(Release),
-    /// Returns a [`Report`].
+    /// Merges the release into the persistent files. Returns a [`Report`].
     Merge(Release),
     /// Returns what the application has written.
     ListChanges,
@@ -88,7 +88,7 @@ pub(crate) enum Operation {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Release {
-    /// The digest of its package.
+    /// The digest of the release's package.
     pub(crate) code: String,
     pub(crate) conflicts: Conflicts,
     /// A name for the directory of saved files that no other merge uses.
@@ -99,7 +99,7 @@ pub(crate) struct Release {
 pub(crate) struct Report {
     /// Lines for the instance's log.
     pub(crate) notes: Vec<String>,
-    /// Why nothing was changed.
+    /// The reason if the merge was refused, in which case nothing was changed.
     pub(crate) refusal: Option<String>,
 }
 
@@ -269,7 +269,7 @@ impl Merge<'_> {
         File::open(to)?.set_modified(if old >= Some(new) { SystemTime::now() } else { new })
     }
 
-    /// Returns lines for the log.
+    /// Records the start of the merge in the manifest. Returns lines for the log.
     fn record_start(&self, ready: &mut Ready) -> io::Result<Vec<String>> {
         let mut notes = vec![format!("merging the package: {} paths change", ready.steps.len())];
         ready.manifest.start_merge(&self.release.code, &ready.files);

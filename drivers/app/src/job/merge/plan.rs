@@ -47,7 +47,7 @@ impl Step {
 }
 
 pub(super) struct Planner<'a> {
-    /// The directory of all persistent files, and the application's own in it.
+    /// The directory of all persistent files. The next field is the application's subdirectory.
     pub(super) tree: &'a Path,
     pub(super) app: &'a Path,
     pub(super) manifest: &'a Manifest,

@@ -1,4 +1,4 @@
-//! Merges between directories, without the `chroot`.
+//! Tests of merges between plain directories, without the `chroot`.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ const NEW: &str = "mkdir -p lib was-file; echo 2 | tee index.php lib/a.php lib/n
 struct Site(tempfile::TempDir);
 
 impl Site {
-    /// The package `old` is merged, and the application has run `script`.
+    /// Sets up a test in which the package `old` is merged, and the application has run `script`.
     fn new(new: &str, script: &str) -> Self {
         let site = Self(tempfile::tempdir().unwrap());
         site.sh(&format!("mkdir tree old new; (cd old; {OLD}); (cd new; {new})"));

@@ -193,7 +193,7 @@ impl Group<'_> {
         }
     }
 
-    /// Returns the child's last state.
+    /// Runs a service's child supervisor once, and returns its last state.
     async fn run_once(&self, name: &Name, spec: &Spec) -> io::Result<Option<InstanceRun>> {
         let paths = spec.paths();
         // Unmount first, because nothing may be mounted below a directory that is deleted.

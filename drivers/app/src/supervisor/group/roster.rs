@@ -136,7 +136,7 @@ impl Roster {
         unmet.filter(|_| member.phase == Phase::Waiting).map(|it| it.0)
     }
 
-    /// Returns whether the service starts now.
+    /// Marks the service as starting if it may start now, and returns whether it did.
     pub(super) fn try_start(&mut self, name: &Name, now: Instant) -> bool {
         if self.awaited(&self.members[name]).is_some() {
             return false;

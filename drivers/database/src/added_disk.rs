@@ -1,4 +1,4 @@
-//! A member's data on a disk that was added to its node. Its note and its log stay on the system disk.
+//! A member's data on a disk that was added to its node. The member's `Note` and log stay on the system disk.
 //!
 //! ```text
 //! DISKS/ID/mount/copies/database-DATABASE-EPOCH/disk.img

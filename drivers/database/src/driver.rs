@@ -251,7 +251,7 @@ impl Databases {
         crate::shutdown::stop_engines(&self.config.paths.run).await
     }
 
-    /// A counter of the transactions of the member here.
+    /// Returns the local member's transaction counter.
     pub async fn transactions(&self, id: ResourceId) -> io::Result<u64> {
         self.running_engine(id)?.transactions().await
     }

@@ -50,7 +50,7 @@ const START_STALLED_AFTER: Duration = Duration::from_secs(150);
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3600);
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// The platform's own user.
+/// Name of the platform's own database user.
 pub(crate) const ADMIN: &str = "scp";
 
 /// A member's location and settings on this node. It does not implement `Debug`, because it holds secrets.
@@ -354,7 +354,7 @@ pub(crate) trait Engine: BackupSource {
     fn missing_logs(&self) -> Option<Vec<String>> {
         None
     }
-    /// Takes the first of [`Self::missing_logs`] from `/data/restore`.
+    /// Installs the leading files of [`Self::missing_logs`], which were fetched to `/data/restore`.
     async fn install_logs(&self, _names: &[String]) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

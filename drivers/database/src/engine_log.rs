@@ -134,7 +134,7 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let script = "mkdir root && mke2fs -q -t ext4 -m 0 -b 4096 image 64M && mount -o loop image root";
         assert!(Command::new("sh").args(["-c", script]).current_dir(&dir).status().unwrap().success());
-        // The open directory keeps the file system until the test ends, however it ends.
+        // The open directory keeps the lazily unmounted file system alive only until the test ends.
         let root = fs::File::open(dir.path().join("root")).unwrap();
         assert!(
             Command::new("umount").arg("--lazy").arg(dir.path().join("root")).status().unwrap().success()

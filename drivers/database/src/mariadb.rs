@@ -169,7 +169,7 @@ impl MariaDb {
         self.binlogs.forget().await;
         *self.polled() = Polled::default();
         self.is_shutting_down.store(false, Ordering::Relaxed);
-        // Otherwise each thread keeps the buffers of the largest row that it has seen, up to 32 MiB each.
+        // Fix malloc's threshold, or each thread keeps the buffers of its largest row, up to 32 MiB each.
         let environment = ["env", "MALLOC_MMAP_THRESHOLD_=1048576"];
         // Tables of other storage engines are corrupt after a power cut. Dumps that name such an engine can
         // still be loaded.
@@ -259,7 +259,7 @@ fn confirmer(node: NodeId) -> String {
 
 #[async_trait]
 impl Engine for MariaDb {
-    /// The locale belongs to each inner database: see [`users::settle`].
+    /// Ignores the locale, which MariaDB sets for each inner database: see [`users::settle`].
     async fn create(&self, _: Option<&str>) -> io::Result<()> {
         let _ = fs::remove_dir_all(self.data());
         config::write(&self.site)?;

@@ -121,7 +121,7 @@ struct Member {
     /// When a newly started primary began to keep clients waiting.
     held_since: Option<Instant>,
     bringing: Option<JoinHandle<()>>,
-    /// The checkpoint before a primary requests a switchover.
+    /// The task that writes a checkpoint before a primary requests a switchover.
     flushing: Option<JoinHandle<()>>,
     /// Whether a program is creating the member's data, or was doing so when the loop's iteration was
     /// interrupted.
@@ -134,11 +134,11 @@ struct Member {
     begun: Instant,
     site: Option<Site>,
     engine: Option<Arc<dyn Engine>>,
-    /// Present while the member accepts writes.
+    /// The backup task. Present while the member accepts writes.
     keeper: Option<Keeper>,
-    /// Present while the member follows a primary.
+    /// The task that retains log for the archive. Present while the member follows a primary.
     standby: Option<Standby>,
-    /// Present while the member has data. During a restore or a copy it has none yet.
+    /// The engine's watchdog. Present while the member has data, so not during a restore or a copy.
     watchdog: Option<Watchdog>,
 }
 

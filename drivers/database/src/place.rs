@@ -22,7 +22,7 @@ use crate::{backup::Vaults, lease::Lease, paths::Paths};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Note {
-    /// The first of its sandbox's user ids.
+    /// The first user id of the member's sandbox.
     pub(crate) first_id: u32,
     /// The member's data is complete.
     pub(crate) is_made: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Note {
     pub(crate) said_at: u64,
     /// The major version of the member's data.
     pub(crate) version: String,
-    /// Out-of-memory kills in all of its sandboxes, and how many of them were in the last one.
+    /// Out-of-memory kills in all of the member's sandboxes. The next field counts those in the last one.
     pub(crate) oom_kills: u64,
     pub(crate) oom_kills_in_sandbox: u64,
     /// The start of the backup period that the member's data belongs to.

@@ -127,7 +127,7 @@ impl Postgres {
         Ok(client)
     }
 
-    /// The rows of the last statement.
+    /// Runs SQL, and returns the rows of its last statement.
     async fn query(&self, statement: &str) -> io::Result<Vec<Vec<String>>> {
         let asked = async {
             let mut client = self.client.lock().await;

@@ -33,7 +33,7 @@ pub(crate) struct Probe {
     /// Whether no replica that could confirm a commit is connected. A probe would then only add another
     /// waiting commit.
     pub(crate) lacks_replica: AtomicBool,
-    /// When the last write ended, and how. Locked during a write.
+    /// The end time and result of the last probe write. Locked during a write.
     last: Mutex<Option<(Instant, Result<(), String>)>>,
 }
 

@@ -11,7 +11,7 @@ use scp_model::{
 use tokio::time::Instant;
 
 const RAISE_INTERVAL: Duration = Duration::from_secs(1);
-/// Report rarely, because each report is a Raft entry and stays in the audit log.
+/// Interval between reports to the state. It is long, as each is a Raft entry and stays in the audit log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// After this time, a response from one other member suffices.
 const ALL_ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -65,7 +65,7 @@ impl Proof {
         self.record(in_state);
         let is_stale = on_disk < self.durable && !scp_mutant::on("older-member-trusted");
         if is_stale {
-            // This keeps the member stale after a restart, whichever members respond then.
+            // Report the highest number, so that the member stays stale after a restart, whoever responds.
             self.reported.0 = self.durable;
         }
         is_stale

@@ -158,7 +158,7 @@ impl Proxy {
         }
     }
 
-    /// Runs while this node has the primary. Each database has its own task, so slow witnesses delay no other lease.
+    /// Renews a local primary's lease. Each database has its own task, so slow witnesses delay no other lease.
     async fn renew_lease(self: Arc<Self>, id: ResourceId) {
         let lease = Lease::of(&self.way.run, id);
         loop {

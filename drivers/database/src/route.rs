@@ -103,7 +103,7 @@ impl Drop for Alias {
     }
 }
 
-/// What one connection wants, and what the proxy knows about it.
+/// One connection's requested destination, and the proxy's routing state for it.
 pub(crate) struct Route {
     pub(crate) database: ResourceId,
     pub(crate) wanted: ConnectionKind,
@@ -193,7 +193,7 @@ impl Route {
         self.wait_while(|endpoint| leads.is_current(endpoint)).await;
     }
 
-    /// Aborts the work when that member may no longer serve clients.
+    /// Runs the work, and aborts it when its member may no longer serve clients.
     pub(crate) async fn while_leading<T>(
         &self,
         leads: Leads,

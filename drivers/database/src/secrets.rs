@@ -1,4 +1,4 @@
-//! What follows from a database's `secret` and its project's key.
+//! The keys and passwords derived from a database's `secret` and its project's key.
 
 use scp_host::keys::{DatabaseSecret, Keyring, Locked, VolumeKey};
 use scp_model::{
@@ -89,7 +89,7 @@ mod tests {
     }
 
     async fn can_read(reader: &Secrets, writer: &Secrets) -> bool {
-        // More than one piece.
+        // The text is longer than one encrypted piece.
         let (text, mut file, mut read) = (vec![7; 300 << 10], Vec::new(), Vec::new());
         sealed::seal(&writer.backups.current, "log", &mut &*text, &mut file, async { Ok(()) }).await.unwrap();
         let keys: Vec<Digest> = [reader.backups.current].into_iter().chain(reader.backups.other).collect();

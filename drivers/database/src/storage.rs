@@ -74,7 +74,7 @@ struct Superblock {
 }
 
 impl Superblock {
-    /// Returns `None` if the image has neither XFS nor ext4.
+    /// Reads the image's superblock. Returns `None` if the image has neither XFS nor ext4.
     fn read(image: &Path) -> io::Result<Option<Self>> {
         let mut start = [0; 2048];
         fs::File::open(image)?.read_exact_at(&mut start, 0)?;
@@ -142,7 +142,7 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         sync_dir(dir)?;
     }
     if fs::metadata(image)?.mode() & 0o077 != 0 {
-        // This also covers an image that release 0.2 created.
+        // Set the mode each time, to cover images that release 0.2 created.
         fs::set_permissions(image, fs::Permissions::from_mode(0o600))?;
     }
     if is_encrypted(image, at)? {

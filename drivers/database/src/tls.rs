@@ -41,7 +41,7 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// The file is read for each client, because certificates are renewed. It is parsed only when it has changed.
+    /// Loads a certificate. It may be renewed, so the file is read for each client, and parsed if changed.
     pub(crate) fn load(run: &Path, id: ResourceId) -> Option<Self> {
         static PARSED: Mutex<BTreeMap<ResourceId, (Vec<u8>, Certificate)>> = Mutex::new(BTreeMap::new());
         let pem = fs::read(file(run, id)).ok()?;

@@ -67,7 +67,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// `links` is the directory in which the node names its unpacked roots.
+    /// Finds a version's locations. `links` is the directory of symlinks to the node's unpacked roots.
     pub(crate) fn find(links: &Path, engine: Engine, version: &str) -> Self {
         let recipe = engine.recipe(version);
         let is_installed = |recipe: &Recipe| {

@@ -121,7 +121,7 @@ impl Rig {
         stream.read_exact(&mut [0; 3]).await.unwrap();
     }
 
-    /// What an instance's supervisor does.
+    /// Relays a Unix socket to the proxy with this binding, as an instance's supervisor does.
     fn listen(&self, name: &str, binding: &Binding) {
         let listener = UnixListener::bind(self.dir.path().join(name)).unwrap();
         let (socket, line) =

@@ -1,4 +1,4 @@
-//! What one server does with the city's secret.
+//! One server's handling of the city's secret: storing shares, unlocking, and dealing new shares.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -106,7 +106,7 @@ impl Custody {
         self.shares.load(dealing, *dealing.holders.get(&me)?).err()
     }
 
-    /// Blocks until the share is durable.
+    /// Stores a share, and blocks until it is durable.
     pub fn store(&self, share: &Share) -> io::Result<()> {
         self.shares.store(share)
     }
@@ -138,7 +138,7 @@ impl Custody {
         unlocked
     }
 
-    /// `seed` is the private key of the recovery code.
+    /// Unlocks this server with the recovery code, whose private key is `seed`.
     pub fn unlock_with_code(&self, keys: &CityKeys, seed: &[u8; 32]) -> Result<(), Error> {
         let dealing = keys.dealing.as_ref().ok_or(Error::WrongCode)?;
         self.adopt(dealing, Secret::unseal(&dealing.sealed, seed).ok_or(Error::WrongCode)?)?;

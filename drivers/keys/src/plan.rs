@@ -1,4 +1,4 @@
-//! Who is to hold a share, and when the secret has to be dealt again. No I/O.
+//! Decides which servers hold a share, and when the secret must be dealt again. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Returns `None` if the city has no recovery code, or too few of its servers are up.
+    /// Plans a dealing. Returns `None` if the city has no recovery code, or too few of its servers are up.
     pub(crate) fn of(view: &View) -> Option<Self> {
         let (recovery_key, current) = (view.keys.recovery_key?, view.keys.dealing.as_ref());
         if view.up.len() < servers_to_deal(view.members.len()) {

@@ -1,4 +1,4 @@
-//! The cryptography. **All of it is a stored format.**
+//! Splits, wraps and seals secrets. **Every construction here is a stored format.**
 //!
 //! | what | how |
 //! |---|---|
@@ -85,7 +85,7 @@ impl Secret {
         holders.map(|node| (node, Self(at(x_of(node)).to_bytes()))).collect()
     }
 
-    /// Lagrange interpolation at 0. Too few shares give a wrong value.
+    /// Recovers the secret by Lagrange interpolation at 0. Too few shares give a wrong value.
     pub(crate) fn combine(shares: &BTreeMap<NodeId, Self>) -> Self {
         let weight = |node: NodeId| -> Scalar {
             let others = shares.keys().filter(|other| **other != node).map(|other| x_of(*other));
@@ -109,7 +109,7 @@ impl Secret {
         Wrapped([&nonce[..], &bytes[..], tag.as_ref()].concat())
     }
 
-    /// Returns `None` if the secret was wrapped with another key or for another purpose, or is damaged.
+    /// Unwraps a secret. Returns `None` if it is damaged, or was wrapped with another key or purpose.
     pub(crate) fn open(&self, wrapped: &[u8], purpose: &str) -> Option<Self> {
         let (nonce, rest) = wrapped.split_first_chunk::<NONCE_LEN>()?;
         let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(rest.to_vec()));
@@ -145,7 +145,7 @@ pub fn seal_key(key: Digest, recovery_key: PublicKey) -> Option<Wrapped> {
     Secret(key.0).seal(recovery_key)
 }
 
-/// Returns `None` if the key was sealed to another recovery code, or is damaged.
+/// Opens a sealed key. Returns `None` if it was sealed to another recovery code, or is damaged.
 pub fn unseal_key(sealed: &Wrapped, seed: &[u8; 32]) -> Option<Digest> {
     Secret::unseal(sealed, seed).map(|key| Digest(key.0))
 }

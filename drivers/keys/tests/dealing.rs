@@ -43,7 +43,7 @@ struct Model {
     dir: tempfile::TempDir,
     /// The committed state.
     now: View,
-    /// What each server has applied.
+    /// The state that each server has applied.
     applied: BTreeMap<NodeId, View>,
     running: BTreeMap<NodeId, Arc<Custody>>,
     late: Vec<Late>,
@@ -93,7 +93,7 @@ impl Model {
         }
     }
 
-    /// The checks are those of `scp_state::apply::keys`.
+    /// Applies a request to the model, with the same checks as `scp_state::apply::keys`.
     fn deliver(&mut self, request: Late) -> Result<(), String> {
         match request {
             Late::Share(node, share) => self.running.get(&node).ok_or("it is down")?.store(&share).unwrap(),
@@ -170,11 +170,11 @@ impl Model {
     }
 }
 
-/// The city as one server reaches it.
+/// One server's connection to the simulated city.
 struct Port<'a> {
     model: &'a Mutex<Model>,
     me: NodeId,
-    /// After a power cut, with only these servers back. None: the running ones, with faults.
+    /// The only servers that are back after a power cut. `None` means the running servers, with faults.
     disks: Option<&'a [NodeId]>,
 }
 
@@ -239,7 +239,7 @@ impl Simulation {
     fn new(seed: u64) -> Self {
         let mut model = Model {
             rng: StdRng::seed_from_u64(seed),
-            // In memory, where thousands of syncs take no time.
+            // Keep the files in memory, where thousands of syncs take no time.
             dir: tempfile::tempdir_in("/dev/shm").unwrap(),
             now: View::default(),
             applied: BTreeMap::new(),
@@ -284,7 +284,7 @@ impl Simulation {
         }
     }
 
-    /// A new server that can read these disks, and nothing else.
+    /// Tries to unlock a new server from these servers' disks alone.
     fn after_power_cut(&self, disks: &[NodeId]) -> Option<Custody> {
         let custody = Custody::new(self.model.lock().unwrap().disk(NodeId(0)));
         let port = Port { model: &self.model, me: NodeId(0), disks: Some(disks) };

@@ -289,7 +289,7 @@ pub(super) mod tests {
         Timestamp(count * 60_000)
     }
 
-    /// It takes a minute.
+    /// The file names of a full backup that starts at minute `at` and takes one minute.
     pub(crate) fn full(at: u64, number: u64) -> Vec<String> {
         vec![name("full", minute(at), number), name("done", minute(at + 1), minute(at).0)]
     }
@@ -306,7 +306,7 @@ pub(super) mod tests {
         Catalog { names: parts.concat().into_iter().collect() }
     }
 
-    /// The numbers of the full backup and of the logs, and where it is complete.
+    /// Plans a restore. Returns the positions of its full backup and logs, and the plan's `complete_at`.
     fn planned(catalog: &Catalog, to: Option<u64>) -> Result<(Vec<u64>, Option<u64>), Refusal> {
         let plan = catalog.plan(to.map(minute))?;
         Ok(([plan.full].into_iter().chain(plan.logs).map(number_of).collect(), plan.complete_at))

@@ -46,7 +46,7 @@ pub struct ChainFile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     pub range: ChainRange,
-    /// The major version of the engine that wrote it.
+    /// The major version of the engine that wrote the chain.
     pub version: String,
     pub files: Vec<ChainFile>,
 }

@@ -41,7 +41,7 @@ impl Space {
         Ok(Self { free_bytes: disk.f_bavail * disk.f_frsize, size_bytes: disk.f_blocks * disk.f_frsize })
     }
 
-    /// How much backups and test restores may still take.
+    /// The space that backups and test restores may still use.
     pub(super) fn spare_bytes(self) -> u64 {
         self.free_bytes.saturating_sub(FREE_BYTES_MIN)
     }

@@ -133,7 +133,7 @@ impl ArchiveListing {
         chain::to_send(&self.catalog, spec, sent, at, size).ok_or_else(|| self.behind(spec))
     }
 
-    /// The description to store with a chain. The state has `main_schema`.
+    /// The database's description to store with a chain. `main_schema` comes from the replicated state.
     pub fn describe(&self, spec: &Database, main_schema: Option<Name>, chain: &Chain) -> DatabaseDescription {
         DatabaseDescription::new(spec, main_schema, chain.version.clone(), self.secrets.password)
     }

@@ -55,7 +55,7 @@ impl Keeping {
         }
         let vaults = super::Vaults { is_paced: false, ..self.vaults.clone() };
         let (engine, site, purpose) = (self.kind, self.site.clone(), Purpose::Rehearsal(rehearsal));
-        // Run it as its own task, so that it cleans up whatever happens to the local member.
+        // Run the rehearsal as its own task, so that it cleans up whatever happens to the local member.
         tokio::spawn(Trial { vaults, engine, site, purpose }.run()).await?
     }
 }

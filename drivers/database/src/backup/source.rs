@@ -1,4 +1,4 @@
-//! What backups need of an engine.
+//! The engine interface that backups and restores use.
 
 use std::{io, process::Stdio};
 
@@ -43,7 +43,7 @@ pub(crate) trait BackupSource: Send + Sync {
 pub(crate) struct ClosedLogs {
     /// The logs that are still on the member's disk, oldest first.
     pub(crate) logs: Vec<Log>,
-    /// A log position that covers everything committed before the call.
+    /// A log position that covers everything committed before the logs were closed.
     pub(crate) end: u64,
 }
 

@@ -48,7 +48,7 @@ impl FetchedBackup {
         Ok(Self { vaults, files: name.resource, keys: secrets.map_err(io::Error::other)?.backups, secret })
     }
 
-    /// The source of a restore to that moment, or to the end.
+    /// Describes these files as the source of a restore to the time `to`, or to their end.
     pub fn files(&self, to: Option<Timestamp>) -> FetchedFiles {
         FetchedFiles { id: self.files, secret: self.secret, to }
     }

@@ -1,8 +1,8 @@
 //! Test restores. Once a week, and after a requested backup, the moment of a random marker is restored beside the primary. The
 //! result must have that marker and pass the engine's own checks.
 //!
-//! One at a time on a node, and only if the node has the memory and the space. It has a disk and a sandbox of its own, which are
-//! gone afterwards.
+//! A node runs one test restore at a time, and only if it has the memory and the space. Each has its own disk
+//! and sandbox, which are removed afterwards.
 
 use std::{
     fs, io,
@@ -89,7 +89,7 @@ impl Keeping {
                 site: self.site.clone(),
                 purpose: Purpose::Check { moment: time_of(marker), marker: number_of(marker) },
             };
-            // Run it as its own task, so that it cleans up whatever happens to the local member.
+            // Run the test restore as its own task, so that it cleans up whatever happens to the member.
             let error = match tokio::spawn(trial.run()).await.map_err(io::Error::other).and_then(|it| it) {
                 Ok(()) => {
                     tracing::info!(database = %self.site.database, marker, "a test restore passed");
@@ -116,7 +116,7 @@ impl Keeping {
 pub(super) struct Trial {
     pub(super) vaults: Vaults,
     pub(super) engine: database::Engine,
-    /// The primary's site.
+    /// The primary's location and settings.
     pub(super) site: Site,
     pub(super) purpose: Purpose,
 }
@@ -176,7 +176,7 @@ impl Trial {
         let Self { vaults, site, .. } = self;
         make_dir(&vaults.vault)?;
         let (data, owner) = (self.data(), FIRST_ID + USER);
-        // The log to apply needs room beside the data.
+        // Add space for the log to apply, beside the data.
         let (image, size_mib) = (dir.join(IMAGE), site.resources.disk_mib * 3 / 2);
         // A random key suffices, because nothing reads the disk after this process.
         let key = site.secrets.borrow().disk.is_some().then(|| VolumeKey::from_bytes(rand::random()));

@@ -61,7 +61,7 @@ fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream
         ["put", name] => {
             // If the file exists (it may be damaged), replace it on the same disk.
             let stored = folders.find(checked(name)?).pop();
-            // Do this even on a full disk, because sweeping the vault may free space.
+            // Prepare the directory even on a full disk, because that sweeps the vault and may free space.
             prepare(vault, id)?;
             let path = match stored {
                 Some(path) => path,
@@ -289,7 +289,7 @@ mod tests {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         assert_eq!(answer, "kept\n");
-        // One that breaks off is not there.
+        // An interrupted upload is not listed.
         let mut stream = open(&vault, id, &["put", "full-2"]).await.unwrap();
         stream.write_all(&[0; 30]).await.unwrap();
         drop(stream);

@@ -12,7 +12,7 @@ use super::{
     remote::{Kept, union},
 };
 
-/// What the last verification found.
+/// The result of the last verification of the backup files.
 #[derive(Default)]
 pub(super) struct Verification {
     /// Time of the newest full backup at the last verification of all files.

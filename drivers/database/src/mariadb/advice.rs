@@ -24,7 +24,7 @@ const CHECKS_AFTER_WRITE: u32 = 3;
 const KEYLESS_ROWS_MAX: u64 = 5_000;
 const TENANTS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 
-/// Checks in the background until it is dropped.
+/// Task that checks the schema in the background until it is dropped.
 pub(super) struct Advisor {
     advice: watch::Receiver<Option<String>>,
     task: AbortHandle,
@@ -37,7 +37,7 @@ impl Drop for Advisor {
 }
 
 impl Advisor {
-    /// `probes` counts the transactions that change no schema.
+    /// Starts the task. `probes` counts the probe transactions, which change no schema.
     pub(super) fn start(client: Client, probes: Arc<AtomicU64>) -> Self {
         let (sender, advice) = watch::channel(None);
         let task = tokio::spawn(async move {

@@ -42,7 +42,7 @@ pub(super) struct Transaction {
     pub(super) number: u64,
     /// When the transaction's last statement started, in seconds since 1970.
     pub(super) seconds: u64,
-    /// Index of the file in which it starts.
+    /// Index of the file in which the transaction starts.
     pub(super) file: usize,
     pub(super) offset: u64,
 }

@@ -148,7 +148,7 @@ impl Binlogs {
         self.listing.send_replace(Listing::default());
     }
 
-    /// The files, the oldest first.
+    /// Lists the binlog files, oldest first.
     pub(super) async fn list(&self) -> io::Result<Vec<Binlog>> {
         let _index = self.index_lock.lock().await;
         let (known, dir) = (self.listing.borrow().clone(), self.dir.clone());

@@ -82,7 +82,7 @@ impl Client {
         }
     }
 
-    /// Waits for answers for as long as the engine is working.
+    /// Makes the client wait for a response for as long as the engine makes progress.
     pub(super) fn watching(self, vitals: Vitals) -> Self {
         Self { vitals: Some(vitals), ..self }
     }

@@ -22,7 +22,7 @@ pub(super) const UNLOGGED_SCHEMA: &str = "sys";
 /// the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Defaults {
-    /// utf8mb4, time zone tables and events.
+    /// The defaults of new databases: utf8mb4, time zone tables and events.
     Current,
     /// Release 0.2: latin1. Clients that name no character set take the server's, so changing it would garble their data.
     Legacy,
@@ -57,7 +57,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("datadir", DATA.to_owned()),
         ("socket", SOCKET.into()),
         ("pid_file", "/data/run/pid".into()),
-        // Not `/tmp`, which is in memory.
+        // Keep temporary files on the member's disk, because `/tmp` is in memory.
         ("tmpdir", "/data/tmp".into()),
         ("bind_address", "127.0.0.1".into()),
         ("port", PORT.to_string()),
@@ -86,7 +86,7 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("max_binlog_size", format!("{}M", (disk / 100).clamp(4, 256))),
         ("binlog_format", "row".into()),
         ("binlog_ignore_db", UNLOGGED_SCHEMA.into()),
-        // Otherwise each update would log every large value twice, changed or not.
+        // With full row images, each update would log every large value twice, changed or not.
         ("binlog_row_image", "NOBLOB".into()),
         // Use large events, because a replica syncs its relay log after each event.
         ("binlog_row_event_max_size", "256K".into()),

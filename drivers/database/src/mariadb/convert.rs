@@ -1,6 +1,6 @@
 //! Converts MariaDB's data to a later major version with `mariadb-upgrade`, and verifies the result.
 //!
-//! That program exits with 0 after a failed rebuild of a table, and does not read stored programs.
+//! `mariadb-upgrade` exits with 0 after a failed rebuild of a table, and does not read stored programs.
 
 use std::{io, process::Stdio};
 

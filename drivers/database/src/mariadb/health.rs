@@ -1,4 +1,4 @@
-//! The probe's write, commits that wait for a replica, and the number of transactions.
+//! MariaDB's health checks: the probe write, and counts of waiting commits and of transactions.
 
 use std::{io, path::Path, sync::atomic::Ordering};
 

@@ -106,7 +106,7 @@ impl MariaDb {
         Ok(excluded.is_some())
     }
 
-    /// Applies files in turn. Returns whether it stopped before their end.
+    /// Applies the binlogs in order. Returns whether it stopped before their end.
     async fn apply_all(&self, logs: &[String], stop: Stop) -> io::Result<bool> {
         for log in logs {
             if self.apply_archived(log, stop).await? {

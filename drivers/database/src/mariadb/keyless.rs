@@ -89,7 +89,7 @@ pub(super) struct Applier {
     checked_at: Option<Instant>,
     /// The task that adds indexes. The applier is stopped while it runs.
     indexing: Option<JoinHandle<io::Result<()>>>,
-    /// The indexes stay until this transaction is applied.
+    /// The added indexes stay until the transaction with this number is applied.
     indexed_until: u64,
 }
 
@@ -125,7 +125,7 @@ impl MariaDb {
             (applier.indexing.take().is_some(), applied.offset < applier.indexed_until, is_check_due)
         };
         if is_indexed {
-            // Only while the receiver runs: with both threads stopped, this would delete the relay logs.
+            // Start the applier only while the receiver runs, or MariaDB would delete the relay logs.
             if !self.replica().await?.is_some_and(|it| it.receives) {
                 return Ok(false);
             }

@@ -1,4 +1,4 @@
-//! The poll of a MariaDB member. At rest it takes two round trips.
+//! Polls the state of a MariaDB member. For an idle member, that takes two round trips.
 //!
 //! Each query of `information_schema.PROCESSLIST` creates a temporary table on disk. A poll therefore uses `SHOW PROCESSLIST`, and
 //! looks closer only if that shows a reason.
@@ -52,7 +52,7 @@ impl MariaDb {
 
     pub(super) async fn poll(&self) -> io::Result<Seen> {
         const STATUS: &str = "SELECT @@gtid_binlog_pos AS at, @@server_id AS me, @@read_only AS is_read_only; SHOW SLAVE STATUS";
-        // A start may have been interrupted.
+        // Finish setting up a copied member, in case its start was interrupted.
         self.begin_copy().await?;
         let mut rows = self.here.ask(&[STATUS.into()]).await?.into_iter();
         let line = rows.next().unwrap_or_default();

@@ -60,7 +60,7 @@ impl MariaDb {
         Ok(scanned().end.max(known))
     }
 
-    /// Applies the relay logs up to that position. Replication is stopped before and afterwards.
+    /// Applies the relay logs up to `received`. Replication is stopped before and afterwards.
     pub(super) async fn apply_relay_logs(&self, received: Position) -> io::Result<()> {
         let (staged, (_, applied)) = (staging(&self.site), self.applied().await?);
         if applied < received {
@@ -164,7 +164,7 @@ impl MariaDb {
         self.site.own(&self.data().join("relay.index"))
     }
 
-    /// Waits until that transaction is applied, or the thread was stopped to add an index.
+    /// Waits until transaction `number` is applied, or the SQL thread was stopped to add an index.
     async fn wait_for_sql_thread(&self, number: u64) -> io::Result<()> {
         let mut scans = ScanCheck::new();
         while !self.interrupt_scan(&mut scans).await? {

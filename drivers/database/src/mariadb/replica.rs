@@ -51,7 +51,7 @@ pub(super) struct Replica {
     is_preparing: bool,
     pub(super) applies: bool,
     pub(super) received: Position,
-    /// The place in the primary's binlog up to which it has read. It also advances within a transaction.
+    /// The replica's read position in the primary's binlog. It also advances within a transaction.
     read_to: String,
     pub(super) error: Option<String>,
     pub(super) behind_ms: Option<u64>,
@@ -149,7 +149,7 @@ impl MariaDb {
         answer.is_asked != (replica.user == self.confirmer()) || answer.is_asked && is_stalled && !is_new
     }
 
-    /// Whether the replica is still connecting to the primary. One that keeps starting over never arrives.
+    /// Whether the replica is still connecting. Restarting each attempt would keep it from ever connecting.
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
         let joined = *lock(&self.joined);
         let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };

@@ -1,4 +1,4 @@
-//! The owner's settings in MariaDB. They are set after each start instead of in its file, so that none can keep it from starting.
+//! Applies the owner's settings to MariaDB after each start. In its configuration file, one could prevent the start.
 
 use std::io;
 

@@ -17,7 +17,7 @@ const TABLE_BYTES_MAX: u64 = 16 << 20;
 
 /// An eight-byte variable in the memory of another process.
 pub(super) struct Variable {
-    /// The file stays bound to its process: reading fails once that has exited.
+    /// The process's memory file. It stays bound to that process: reading fails once it has exited.
     memory: fs::File,
     address: u64,
 }

@@ -1,5 +1,5 @@
-//! Decides how often a member is polled, and how thoroughly. A new order and the engine's exit end a pause immediately, so
-//! failovers do not depend on the pace.
+//! Decides how often a member is polled, and how thoroughly. A new desired state and the engine's exit end a
+//! pause immediately, so failovers do not depend on the poll interval.
 
 use std::{path::Path, time::Duration};
 

@@ -23,7 +23,7 @@ use crate::{
 
 /// A replica that neither follows nor replays for this long has diverged from its primary.
 const DIVERGED_AFTER: Duration = Duration::from_secs(15);
-/// Like `DIVERGED_AFTER`, for a replica whose data would be needed if the primary were lost now.
+/// Time for which a replica may be stuck if its data would be needed after a loss of the primary.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(600);
 /// A replica gets this long to connect to a primary that is known to answer.
 const LAST_CHANCE: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ impl Outage {
         }
     }
 
-    /// Whether only a new copy can help. `patience` is how long the replica may be stuck.
+    /// Whether the replica must be copied from the primary again. `patience` is how long it may be stuck.
     async fn is_final(&mut self, engine: &dyn Engine, patience: Duration) -> bool {
         if let Ok(Replay { offset, has_read_all }) = engine.replay().await
             && (!has_read_all || offset != self.progress.0)

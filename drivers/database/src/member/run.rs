@@ -1,4 +1,4 @@
-//! A member's loop: takes one turn after the other, and reports each outcome.
+//! A member's reconciliation loop, which reports the outcome of each iteration.
 
 use std::sync::{
     Arc,

@@ -73,7 +73,7 @@ impl Sequence {
         Ok(self.proof.is_stale(read(&self.file)?, in_state))
     }
 
-    /// Returns when nothing writes to the file any more.
+    /// Waits until no write of the sequence number is in progress.
     pub(super) async fn finish_writing(&mut self) {
         let Some(writing) = &mut self.writing else { return };
         if let Ok(Ok(number)) = writing.await {

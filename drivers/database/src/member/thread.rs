@@ -22,7 +22,7 @@ const CLEANUP_POLL: Duration = Duration::from_secs(1);
 /// The thread that runs a member until this is dropped. The engine keeps running afterwards.
 pub(crate) struct MemberThread {
     member: AbortHandle,
-    /// Runs on the caller's runtime, because the member's thread may be waiting for the disk.
+    /// Task that detects a hung disk. It uses the caller's runtime, as the member's thread may be blocked.
     disk_watch: AbortHandle,
 }
 
@@ -56,7 +56,7 @@ impl MemberThread {
         self.member.is_finished()
     }
 
-    /// Returns when the member takes no further step.
+    /// Stops the member's loop, and waits until it has ended.
     pub(crate) async fn stop(&self) {
         self.member.abort();
         while !self.is_finished() {

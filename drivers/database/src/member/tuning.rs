@@ -26,7 +26,7 @@ pub(super) struct Tuning {
     pub(super) needs_restart: bool,
     /// Why the settings cannot be applied.
     pub(super) error: Option<String>,
-    /// The engine's process and the generation of the last attempt, and its time.
+    /// The engine's pid, the settings' generation and the time of the last attempt to apply them.
     checked: Option<(Pid, u64, Instant)>,
     has_other_limits: bool,
     /// The engine answered the last check. One that has just restarted may not.

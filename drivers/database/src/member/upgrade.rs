@@ -187,7 +187,7 @@ impl Member {
         let found = self.find_programs(order, &upgrade.to).await;
         match found {
             Ok(target) => Some(Rehearsal { id: upgrade.id, target, locale: order.locale.clone() }),
-            // The state fails an upgrade whose root cannot be built.
+            // The replicated state marks an upgrade as failed if its root cannot be built.
             Err(_) if !order.built_versions.contains(&upgrade.to) => {
                 self.awaits_root_since = None;
                 None

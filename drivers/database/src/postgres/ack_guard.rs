@@ -84,7 +84,7 @@ struct Log {
     offset: u64,
     /// The ports of the connections whose wait for a replica was cancelled.
     cancelled: BTreeSet<u16>,
-    /// How often lines may have been lost.
+    /// Number of times that log lines may have been lost.
     losses: u64,
 }
 

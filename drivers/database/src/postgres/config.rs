@@ -1,4 +1,4 @@
-//! What PostgreSQL is started with, and what is rewritten when a member gets another role.
+//! PostgreSQL's startup configuration, and the part of it that is rewritten when a member's role changes.
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 

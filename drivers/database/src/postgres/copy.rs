@@ -46,7 +46,7 @@ impl Postgres {
         fs::rename(self.site.data.join("new"), self.data())
     }
 
-    /// Returns only with an error.
+    /// Relays the connections of `pg_basebackup` to the primary. Returns only with an error.
     async fn relay(&self, listener: TcpListener) -> io::Result<()> {
         let mut connections = JoinSet::new();
         loop {

@@ -29,7 +29,7 @@ const POSITION: &str =
 /// started has no such limit.
 const SLOTS_ARE_BOUNDED: &str = "current_setting('max_slot_wal_keep_size') <> '-1'";
 
-/// The number of a file, across timelines: `TTTTTTTTHHHHHHHHLLLLLLLL`.
+/// Parses a WAL file name, `TTTTTTTTHHHHHHHHLLLLLLLL`, to its segment number, ignoring the timeline.
 pub(super) fn number(name: &str) -> Option<u64> {
     let is_file = name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let part = |at: usize| u64::from_str_radix(name.get(at..at + 8)?, 16).ok();
@@ -199,7 +199,7 @@ impl Postgres {
             Some(until) => until.ok_or_else(|| io::Error::other("there is no such time"))?,
             None => String::new(),
         };
-        // Otherwise recovery would follow the timelines of the later primaries.
+        // Name the target timeline, or recovery would follow those of later primaries.
         let timeline = timeline.map(|number| format!("recovery_target_timeline = '{number}'\n"));
         let until = until + &timeline.unwrap_or_default();
         // As a hot standby, the engine would need the highest `max_connections` that the log has seen.

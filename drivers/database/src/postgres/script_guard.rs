@@ -42,7 +42,7 @@ fn with_needed(extension: &str) -> String {
     )
 }
 
-/// Call it in the installing transaction, at `READ COMMITTED` and with only `pg_catalog` on the search path.
+/// Guards an installation. Call it in that transaction, at `READ COMMITTED`, with only `pg_catalog` on the search path.
 pub(super) async fn protect(
     client: &Client,
     scripts: &Path,

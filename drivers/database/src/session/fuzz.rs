@@ -43,7 +43,7 @@ pub async fn conversation(bytes: &[u8]) {
     }
 }
 
-/// The engine's last turn answers the proxy's own questions before a handover.
+/// Relays the turns through a session. The engine's last turn answers the proxy's queries before a handover.
 async fn relay<P: Protocol>(mut session: P, mut ends: Ends, turns: &[&[u8]]) {
     let Some((last, turns)) = turns.split_last() else { return };
     for (number, turn) in turns.iter().enumerate() {

@@ -142,7 +142,7 @@ impl Wire {
         true
     }
 
-    /// Returns whether data or the end of the stream arrived.
+    /// Reads from the peer. Returns whether data or the end of the stream arrived.
     pub(super) fn poll_receive(&mut self, context: &mut Context<'_>) -> bool {
         if self.has_ended {
             return false;

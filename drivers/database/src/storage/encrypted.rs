@@ -237,7 +237,7 @@ mod tests {
         true
     }
 
-    /// Reads only the parts of the image that were written.
+    /// Whether the image contains the marker. Reads only the parts that were written.
     fn has_marker(image: &Path) -> bool {
         let search = r#"tar --sparse -cf - "$0" 2>/dev/null | grep -qaF "$1""#;
         std::process::Command::new("sh")

@@ -1,4 +1,4 @@
-//! Sessions of an application whose own login and database name stand for those of its binding.
+//! Bound sessions, in which the binding's login and database replace those that the application sends.
 
 use std::sync::LazyLock;
 

@@ -24,7 +24,7 @@ use crate::{
 const METHOD: &[u8] = b"mysql_native_password";
 const ACCESS_DENIED: u16 = 1045;
 
-/// Capabilities. The upper half is MariaDB's own.
+/// Capability flags. The upper 32 bits are specific to MariaDB.
 const WITH_DATABASE: u64 = 1 << 3;
 const COMPRESSION: u64 = 1 << 5;
 const PROTOCOL_41: u64 = 1 << 9;
@@ -98,7 +98,7 @@ impl<'a> Hello<'a> {
 /// The data needed to log in again.
 #[cfg_attr(fuzzing, derive(Default))]
 pub(super) struct Login {
-    /// Capabilities, largest packet, character set.
+    /// The fixed part of the client's handshake: capabilities, maximum packet size and character set.
     head: [u8; 32],
     user: String,
     digest: Vec<u8>,

@@ -21,7 +21,7 @@ const HAS_CURSOR: u16 = 0x40;
 
 /// The reply that is expected next.
 pub(super) enum Reply {
-    /// An outcome, or the number of columns.
+    /// An OK or error packet, or the column count that starts a result set.
     Result,
     /// The reply when a cursor was requested: rows may wait to be fetched.
     Cursor,
@@ -29,7 +29,7 @@ pub(super) enum Reply {
         may_be_cursor: bool,
     },
     Rows,
-    /// The id of the statement with this text.
+    /// The reply to preparing this text, which contains the statement's id.
     Prepared(Text),
     /// Definitions of a statement's parameters or columns.
     Definitions,
@@ -66,7 +66,7 @@ impl Replies {
         self.expected.push_back(reply);
     }
 
-    /// How many commands the client has sent ahead.
+    /// Number of commands that still await their reply.
     pub(super) fn open(&self) -> usize {
         self.expected.len()
     }
@@ -202,7 +202,7 @@ mod tests {
             (&[END, 0, 0, 2, 0], &[END, 0, 0, 10, 0], &[OK, 0, 0, 2, 0, 0, 0], b"\x03def");
         let huge = vec![END; FULL];
         let cases: [(Reply, &[&[u8]]); 7] = [
-            // A row of empty texts looks like an outcome.
+            // A row of empty strings looks like an OK packet.
             (Reply::Result, &[&[1], column, end, &[0; 7], more, ok]),
             (Reply::Result, &[&[1], column, end, &huge, end, end]),
             (Reply::Result, &[&[1], column, end, &[ERROR, 1, 1]]),

@@ -32,7 +32,7 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// Returns `None` if some of the session's state cannot move.
+    /// Reads the session's state. Returns `None` if part of it cannot move to another member.
     pub(super) async fn read(engine: &mut Wire) -> io::Result<Option<Self>> {
         if select(engine, OBSTACLES, "").await? != ["0"] {
             return Ok(None);

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::session::{bytes_at, malformed, wire::Wire};
 
-/// Stands for the statement that was prepared last, for clients that do not wait for its id.
+/// Statement id that means the last prepared statement, for clients that do not wait for the real id.
 const LAST: u32 = u32::MAX;
 
 /// The text of a prepared statement. It is dropped if the database has used up its memory in the proxy; the

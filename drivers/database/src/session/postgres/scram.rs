@@ -71,7 +71,7 @@ pub(super) struct Proven {
     /// Index of the verifier that matched.
     pub(super) place: usize,
     pub(super) client_key: Vec<u8>,
-    /// `None` if the client was not challenged.
+    /// The server's final message; `None` if the client was not challenged.
     pub(super) last_word: Option<String>,
 }
 
@@ -98,7 +98,7 @@ pub(super) fn check_password(password: &str, verifiers: &[Verifier]) -> Option<P
 }
 
 impl Challenge {
-    /// `certificate` is the digest of the proxy's certificate, if the connection is encrypted.
+    /// Creates a challenge. `certificate` is the digest of the proxy's certificate, if the connection uses TLS.
     pub(super) fn new(
         mechanism: &str,
         first: &str,
@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether another implementation's client is let in, and believes us.
+    /// Whether an independent SCRAM client can log in, and accepts the server's signature.
     fn logs_in(password: &str, mechanism: &str, binding: ChannelBinding, verifier: Verifier) -> bool {
         let mut client = ScramSha256::new(password.as_bytes(), binding);
         let said = |client: &ScramSha256| String::from_utf8(client.message().to_vec()).unwrap();

@@ -32,9 +32,9 @@ use scp_network::OvsOptions;
 use scp_servers::now;
 use serde_json::json;
 
-/// Of each measure; the middle one counts.
+/// Number of runs of each measurement. The median is reported.
 const TURNS: usize = 7;
-/// Long enough for TCP to find its speed.
+/// Duration of one transfer: long enough for TCP to reach full speed.
 const SENT_FOR: Duration = Duration::from_secs(2);
 const PORTS: u16 = 10_000;
 
@@ -92,7 +92,7 @@ fn throughput() {
 
 struct Sent {
     gbit_per_s: f64,
-    /// Of sender and receiver, on whose threads the kernel forwards and filters.
+    /// Gigabits per CPU second of sender and receiver, on whose threads the kernel forwards and filters.
     gbit_per_cpu_s: f64,
 }
 
@@ -101,7 +101,7 @@ fn thread_cpu_s() -> f64 {
     stat.split(' ').next().and_then(|it| it.parse::<f64>().ok()).expect("it begins with nanoseconds") / 1e9
 }
 
-/// How fast one sends to the other, until all has arrived.
+/// Measures the TCP throughput from one guest to another, until all data has arrived.
 fn send(from: &Guest, to: &Guest, address: &str) -> Sent {
     let listener = to.inside(|| TcpListener::bind("0.0.0.0:0")).expect("a port is free");
     let port = listener.local_addr().expect("it is bound").port();
@@ -146,7 +146,7 @@ fn rules() {
     print("rules_of_10000_ports_loaded", median(loaded.collect()) * 1e3, "ms");
 }
 
-/// A server on which all ports have a group that lets in that TCP port.
+/// The desired state of a server whose ports all have a group that allows the TCP port `first`.
 fn order(first: u16) -> NodeNetwork {
     let rule =
         Rule { protocol: Protocol::Tcp { first, last: first }, from: Source::Range(range("0.0.0.0/0")) };

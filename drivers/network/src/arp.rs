@@ -147,7 +147,7 @@ pub(crate) fn ask(speaker: Speaker, addresses: &BTreeSet<Ipv4Addr>) -> io::Resul
     request(speaker, addresses, ANSWER_WITHIN, |said| said.mac != speaker.mac)
 }
 
-/// The first accepted machine that replies for an address within that time.
+/// Returns the first machine that passes the filter and answers ARP for the address in time.
 pub(crate) fn holder(
     speaker: Speaker,
     address: Ipv4Addr,

@@ -21,7 +21,7 @@ pub(crate) fn list(addresses: &[IpAddr]) -> Result<String, NetworkError> {
     Ok(all.lines().filter(is_of_guest).filter_map(insertion).map(|line| line + "\n").collect())
 }
 
-/// Inserts what [`list`] has returned on another node.
+/// Inserts the connections that [`list`] has returned on another node.
 pub(crate) fn insert(lines: &str) -> Result<(), NetworkError> {
     tools::run("conntrack", &["--load-file", "-"], lines).map(drop)
 }

@@ -26,9 +26,9 @@ use tokio::time::Instant;
 
 use crate::{NetworkError, dns::Files, names, tools};
 
-/// dnsmasq exits in milliseconds; one that hangs is killed.
+/// Time allowed for dnsmasq to exit before it is killed. It normally takes milliseconds.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
-/// dnsmasq responds in microseconds; this limit allows for a loaded server.
+/// Timeout of the health check. dnsmasq responds in microseconds, but the server may be loaded.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// Number of health checks that a dnsmasq waiting for the CPU or a disk may fail. After that it counts as
 /// being in an endless loop.
@@ -54,7 +54,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The dnsmasq that has its files in a directory.
+/// One dnsmasq process, identified by the directory of its files.
 #[derive(Debug)]
 pub(crate) struct Dnsmasq {
     dir: PathBuf,
@@ -163,7 +163,7 @@ impl Dnsmasq {
         Ok(())
     }
 
-    /// dnsmasq goes to the background once it listens; if it cannot, it prints the reason first.
+    /// Starts dnsmasq, which goes to the background once it listens, or prints why it cannot.
     fn start(&self, configuration: &Path) -> Result<(), NetworkError> {
         let pid = self.dir.join("pid");
         let words =
@@ -190,7 +190,7 @@ impl Dnsmasq {
     }
 }
 
-/// Whether a DNS server answers there in time.
+/// Whether a DNS server at `listener` answers within `limit`.
 pub(crate) fn answers(from: IpAddr, listener: SocketAddr, limit: Duration) -> Result<bool, NetworkError> {
     let failed = |error: io::Error| NetworkError::Tool {
         program: "dnsmasq".into(),

@@ -32,7 +32,7 @@ pub(crate) fn changes(verbs: Verbs, wanted: &Entries, seen: &Entries) -> Vec<Str
     old.chain(new.map(|(key, rest)| format!("{} {key} {rest}", verbs.make).trim_end().to_string())).collect()
 }
 
-/// The same differences in human-readable form.
+/// Describes the differences between `wanted` and `seen` in human-readable form.
 pub(crate) fn differences(what: &str, wanted: &Entries, seen: &Entries) -> Vec<String> {
     let gone =
         wanted.keys().filter(|key| !seen.contains_key(*key)).map(|key| format!("{what} {key} was gone"));

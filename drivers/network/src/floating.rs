@@ -152,7 +152,7 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// `kept` is the server's own floating IP if it has moved and is still delivered here.
+    /// Builds the entries. `kept` is the server's own floating IP if it has moved and is still delivered here.
     pub(crate) fn of(
         claims: &Claims,
         kept: Option<&OwnFloating>,

@@ -1,4 +1,4 @@
-//! An order, and all that is made of it, as it was reviewed: `REWRITE=1` records it again.
+//! Golden tests of the configuration generated from a sample desired state. `REWRITE=1` records it again.
 
 use std::{collections::BTreeSet, net::IpAddr, path::Path};
 

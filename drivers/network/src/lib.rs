@@ -149,7 +149,7 @@ pub struct Config {
 /// A change by another program that has been reverted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
-    /// `None` for the node's own side.
+    /// The affected router, or `None` for the node's own namespace.
     pub router: Option<NetNumber>,
     pub what: String,
 }

@@ -71,7 +71,7 @@ pub(crate) struct BridgePort {
     pub(crate) bridge: String,
     pub(crate) learning: bool,
     pub(crate) flood: bool,
-    /// The bridge answers ARP and ND for what is behind it.
+    /// The bridge answers ARP and ND for the hosts behind this port.
     pub(crate) neigh_suppress: bool,
 }
 
@@ -234,7 +234,7 @@ impl Links {
         }
     }
 
-    /// The guest announces its addresses itself, and the rules ensure that no other guest does.
+    /// Adds a local port. Its guest announces its addresses itself; the rules ensure that no other guest does.
     fn add_port(&mut self, segment: NetNumber, local: &LocalPort, taps: &BTreeSet<String>) {
         let (bridge, tap) = (names::bridge(segment), names::tap(local.id));
         // The port's guest may not have been started yet.

@@ -54,7 +54,7 @@ pub(crate) fn listen() -> Result<TcpListener, NetworkError> {
 }
 
 impl Listener {
-    /// Must be called within the tokio runtime.
+    /// Starts accepting connections. Must be called within the Tokio runtime.
     pub(crate) fn start(listener: TcpListener, visits: mpsc::Sender<Visit>) -> Self {
         let guests = Guests::default();
         let task: JoinHandle<()> = tokio::spawn(accept(listener, guests.clone(), visits));

@@ -126,7 +126,7 @@ pub(crate) fn transit_address(router: NetNumber, end: End) -> Ipv4Addr {
 
 pub(crate) const TRANSIT_PREFIX_LENGTH: u8 = 29;
 
-/// The MAC is fixed, so that neither end ever has to resolve the other's.
+/// The MAC of one end of a transit link. It is fixed, so that neither end has to resolve the other's.
 pub(crate) fn transit_mac(router: NetNumber, end: End) -> Mac {
     let [_, high, middle, low] = router.0.to_be_bytes();
     let end = match end {
@@ -160,7 +160,7 @@ pub(crate) fn is_tap(name: &str) -> bool {
     name.len() == 15 && name.strip_prefix(PORT_PREFIX).is_some_and(|rest| rest.bytes().all(is_character))
 }
 
-/// The first half of the SHA-256.
+/// The first 128 bits of the bytes' SHA-256.
 pub(crate) fn digest(bytes: &[u8]) -> u128 {
     let digest = Sha256::digest(bytes);
     u128::from_be_bytes(digest[..16].try_into().expect("half of 32 bytes are 16"))

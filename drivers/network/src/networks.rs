@@ -36,7 +36,7 @@ use crate::{
 pub struct Networks {
     driver: Arc<Mutex<Driver>>,
     shared: Shared,
-    /// Kept outside the driver, because a takeover must not wait for a probe.
+    /// The probes' state. It is outside the driver, because a takeover must not wait for a probe.
     probes: Arc<Mutex<Probes>>,
     visits: Arc<StdMutex<Option<mpsc::Receiver<Visit>>>>,
     /// Background tasks, which end when the last handle is dropped.
@@ -66,7 +66,7 @@ impl Networks {
         Ok(Self { driver, shared, probes, visits, _tasks: Arc::new(tasks) })
     }
 
-    /// Applies the order to the node's networks. Idempotent. Returns the foreign changes that were repaired.
+    /// Applies the node's desired network state. Idempotent. Returns the foreign changes that were repaired.
     pub async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         let order = order.clone();
         self.with(move |driver| driver.apply(&order)).await

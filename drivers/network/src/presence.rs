@@ -1,5 +1,5 @@
-//! Where guests' addresses are, as far as the desired state cannot tell: announces bridged guests to their LAN, and finds the
-//! holders of shared addresses. Runs in a router's namespace.
+//! Tracks guests' addresses whose location the desired state does not determine: announces bridged guests to
+//! their LAN, and finds the holders of shared addresses. Runs in a router's namespace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -109,7 +109,7 @@ impl LiveRouter {
         inside(self.number, &self.namespace, work)
     }
 
-    /// The next [`Self::apply`] reads and compares everything.
+    /// Makes the next [`Self::apply`] read and compare the router's entire state.
     pub(crate) fn distrust(&mut self) {
         self.unread = UNREAD_MAX;
     }
@@ -185,7 +185,7 @@ impl LiveRouter {
         let kept = &mut self.rules;
         inside(self.number, &self.namespace, || {
             let is_touched = kept.ensure(&wanted, since)?;
-            // Otherwise existing connections would stay with the address's previous target.
+            // Delete the tracked connections, or they would stay with the address's previous target.
             conntrack::delete_to(&moved)?;
             if was_elsewhere && order.entrance.is_none() {
                 conntrack::delete(&["--mark", ENTRANCE_MARK])?;

@@ -27,7 +27,7 @@ use crate::{
 /// This node's end of one network's tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tunnel {
-    /// The router in whose namespace its link is.
+    /// The router whose namespace contains the tunnel's link.
     pub router: NetNumber,
     /// The VXLAN network identifier, which is unique in the city.
     pub id: u32,
@@ -48,7 +48,7 @@ pub struct Remote {
 /// The nodes to which frames for each remote address go: one, or any number for [`FLOOD`].
 pub type Destinations = BTreeSet<(Remote, IpAddr)>;
 
-/// Stands for every address without a destination of its own, such as broadcast and multicast.
+/// The MAC that stands for every address without its own destination, such as broadcast and multicast.
 pub const FLOOD: &str = "00:00:00:00:00:00";
 
 /// The network between the nodes.

@@ -181,7 +181,7 @@ mod tests {
 
     const OWN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 11));
 
-    /// As `ip -j -d address` tells of a server with two interfaces and a VLAN that somebody made.
+    /// Sample output of `ip -j -d address` for a server with two interfaces and a foreign VLAN.
     fn rows() -> Vec<LinkRow> {
         let text = r#"[
             {"ifindex": 1, "ifname": "lo", "addr_info": [{"local": "127.0.0.1", "prefixlen": 8}]},

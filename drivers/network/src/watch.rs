@@ -13,8 +13,8 @@ use rustix::{
     },
 };
 
-/// Links, neighbours and forwarding entries; addresses, routes and their rules of IPv4; addresses and routes of IPv6
-/// (RTMGRP_…).
+/// The netlink groups (RTMGRP_…) for links, neighbours and forwarding entries; IPv4 addresses, routes and
+/// rules; and IPv6 addresses and routes.
 const ROUTE_GROUPS: u32 = 0x1 | 0x4 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400;
 /// NFNLGRP_NFTABLES is the seventh group.
 const FILTER_GROUPS: u32 = 1 << 6;
@@ -51,7 +51,7 @@ impl Watch {
             bind(&socket, &SocketAddrNetlink::new(0, groups))?;
             Ok::<_, io::Error>(socket)
         };
-        // NETLINK_ROUTE is 0, which is the same as none.
+        // NETLINK_ROUTE is protocol 0, so it is requested as `None`.
         Ok(Self {
             links: socket(None, ROUTE_GROUPS)?,
             rules: socket(Some(netlink::NETFILTER), FILTER_GROUPS)?,
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// A neighbour's message with that state.
+    /// Builds a netlink message about a neighbour in this state.
     fn neighbour(state: u16) -> Vec<u8> {
         let mut message = vec![0; 28];
         message[..4].copy_from_slice(&28u32.to_ne_bytes());

@@ -12,12 +12,12 @@ use lab::{
 use scp_model::network::node::{Floating, Forward, ForwardProtocol, LeadsTo, Protocol, Rule, Source, Uplink};
 
 const ADDRESS: &str = "10.77.0.200";
-/// Of an address from guest to guest.
+/// Number of times that the floating IP moves between guests.
 const MOVES: usize = 15;
-/// Somewhere behind the servers' gateway.
+/// An address beyond the servers' gateway.
 const OUTSIDE: &str = "203.0.113.5";
 
-/// A guest on each of two nodes, one without, and a network beyond the servers' own.
+/// Builds a lab of three nodes, two of them with a guest, and a gateway to an outside network.
 fn town() -> (Lab, Tenants, Guest) {
     let lab = Lab::new(3);
     let world = lab.outsider("world", "10.77.0.1/24");
@@ -82,7 +82,7 @@ fn who_speaks_with_a_floating_address_goes_on_after_every_move() {
     lab.apply(&tenants);
     let guests = lab.guests(&tenants);
     let pings = Pings::begin(&office, ADDRESS);
-    // To the other node, to another guest there, and back.
+    // Move the address to the other node, to another guest there, and back.
     for (port, nodes) in [("a2", [1, 0]), ("a3", [0, 1]), ("a1", [0, 1])].into_iter().cycle().take(MOVES) {
         tenants.floating = vec![to_port(&tenants, port)];
         for node in nodes {
@@ -97,7 +97,7 @@ fn who_speaks_with_a_floating_address_goes_on_after_every_move() {
     }
 }
 
-/// The first port leads to a1, the second to a2, and the third to a2 by UDP.
+/// Three port forwards: the first to a1, the second to a2, and the third to a2 by UDP.
 fn forwards(tenants: &Tenants) -> Vec<Floating> {
     let forward = |port, name, (protocol, to_port)| {
         let [to, _] = tenants.addresses(name);
@@ -115,7 +115,7 @@ fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
     let office = lab.outsider("office", "10.77.0.99/24");
     let of_office = Source::Range(range("10.77.0.99/32"));
     tenants.port_mut("a2").rules = vec![Rule { protocol: Protocol::Any, from: of_office }];
-    // Through each of them; the last one has no guest.
+    // Use each node as the entrance. Node 2 has no guest.
     let mut guests = None;
     for entrance in [0, 1, 2, 0] {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
@@ -147,7 +147,7 @@ fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
     assert_eq!(lab.apply_to(1, &tenants), Vec::<String>::new(), "nothing is repaired that nobody changed");
 }
 
-/// Of a guest's node.
+/// The index of the guest's node.
 fn place(guest: &Guest) -> usize {
     usize::from(guest.name == "a2")
 }
@@ -167,11 +167,11 @@ fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
     let mut before = 2;
     for entrance in [0, 1, 0, 2, 1, 2] {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
-        // The old one is as slow as a server that is cut off.
+        // The former entrance gets the change last, like a partitioned server.
         let other = 3 - entrance - before;
         [entrance, other, before].iter().for_each(|node| drop(lab.apply_to(*node, &tenants)));
         for stream in &mut streams {
-            // What was in progress, and then what came by the new one.
+            // Read the data that was in flight, and then data that came through the new entrance.
             stream.read_exact(&mut [0; 100]).unwrap_or_else(|error| panic!("by node {entrance}: {error}"));
         }
         for (guest, port) in guests.iter().flat_map(|guest| [(guest, 8001), (guest, 8002)]) {
@@ -215,7 +215,7 @@ fn a_server_that_comes_back_takes_its_addresses_unless_another_has_them() {
     let guests = lab.guests(&old);
     assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("a1"));
 
-    // Nobody else: what it was told before the power went is all that it knows, and enough.
+    // No other node has the address, so the desired state from before the power cut suffices to claim it.
     lab.lose_power(0);
     assert_eq!(office.asks(ADDRESS, 80), None);
     lab.apply_to(0, &old);
@@ -233,7 +233,7 @@ fn a_server_that_comes_back_takes_its_addresses_unless_another_has_them() {
 #[test]
 fn answers_leave_by_the_gateway_of_their_uplink() {
     let (lab, mut tenants, world) = town();
-    // As some distributions have it: what comes in where its answer would not leave is dropped.
+    // Enable strict reverse path filtering, as some distributions do.
     lab.on_server(0, "sysctl -qw net.ipv4.conf.all.rp_filter=1");
     let provider = lab.cable(0, "eth1", "provider", "198.51.100.1/24");
     provider.ip("address add 203.0.113.9/32 dev lo");
@@ -254,7 +254,7 @@ fn answers_leave_by_the_gateway_of_their_uplink() {
     assert_eq!(guests["a1"].asks(OUTSIDE, 80), None, "that is behind the servers' own gateway");
     assert_eq!(guests["a2"].asks(OUTSIDE, 80).as_deref(), Some("world"));
 
-    // What the server did not do before, it does for guests only.
+    // A server that did not forward packets before forwards only those of guests.
     lab.ip(0, "address add 198.51.100.2/24 dev eth1");
     world.ip("route add 198.51.100.0/24 via 10.77.0.11");
     provider.ip("route add 10.77.0.0/24 via 198.51.100.2");

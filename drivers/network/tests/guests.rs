@@ -81,7 +81,7 @@ fn a_guest_that_is_started_again_finds_its_tap_and_one_that_is_gone_leaves_none(
         lab.nodes[0].run(move |networks| async move { networks.plug(id).await }).expect("is ordered");
         assert!(is_behind() && !is_home());
     }
-    // Nobody has it open, and nobody ordered it; another was prepared for a guest that never started.
+    // Remove two unused taps from the desired state. The second is prepared for a guest that never starts.
     let other = tenants.port("b").id();
     lab.nodes[0].run(move |networks| async move { networks.prepare(other).await }).expect("is ordered");
     let other = scp_network::tap(other);
@@ -105,7 +105,7 @@ fn a_guest_that_is_started_again_finds_its_tap_and_one_that_is_gone_leaves_none(
 #[test]
 fn guests_run_on_when_their_network_gets_a_router_and_when_it_loses_it() {
     let (mut lab, mut tenants) = (Lab::new(2), two_tenants());
-    // Each is alone behind its gateway, and named after itself.
+    // Each network has its own router, with the network's number.
     tenants.networks = [(101, "10.0.1.0/24", "fd53:1::/64"), (102, "10.0.2.0/24", "fd53:2::/64")]
         .map(|(number, range4, range6)| Network::new(number, number, range4, range6))
         .into();
@@ -121,7 +121,7 @@ fn guests_run_on_when_their_network_gets_a_router_and_when_it_loses_it() {
     joined.networks.iter_mut().for_each(|network| network.router = 17);
     lab.apply(&joined);
     assert!(reaches("b", "c") && reaches("a", "b") && reaches("c", "a"));
-    // Also when nothing is known of what was there.
+    // Repeat with a restarted driver, which does not know the previous state.
     lab.nodes[0].restart();
     lab.apply(&alone);
     assert!(reaches("b", "c") && !reaches("a", "b") && !reaches("c", "a"));
@@ -161,7 +161,7 @@ fn guests_of_a_network_reach_each_other_across_nodes_and_no_other_tenant() {
             assert_eq!(guests[from].asks(&address, 80).as_deref(), Some(who), "{from} asks {address}");
         }
     }
-    // What is as ordered is left alone.
+    // Applying the same desired state again repairs nothing.
     lab.apply(&tenants);
 }
 

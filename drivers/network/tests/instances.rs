@@ -90,12 +90,12 @@ fn a_link_waits_to_be_plugged_and_the_next_sandbox_of_its_port_replaces_it() {
     };
     start("1", &tenants, true).ip("link del eth0");
     start("2", &tenants, false);
-    // The link of the second one is still there.
+    // The third sandbox starts while the second one's link still exists.
     start("3", &tenants, false).ip("link del eth0");
     lab.apply(&tenants);
     let last = start("4", &tenants, false);
 
-    // The network gets a router: one link goes along, and the other vanished unnoticed.
+    // The network gets a router: one link moves with it, and the other has vanished unnoticed.
     last.ip("link del eth0");
     tenants.networks[0].router = 2;
     lab.apply(&tenants);
@@ -121,7 +121,7 @@ fn links_that_vanish_during_an_order_are_no_failure_and_no_repair() {
     std::thread::scope(|scope| {
         let ending = scope.spawn(|| {
             for sandbox in &sandboxes {
-                // Without it, all would be gone before the first order has read anything.
+                // Pause, or all links would be gone before the driver has read any.
                 scp_servers::pause(std::time::Duration::from_millis(70));
                 sandbox.ip("link del eth0");
             }

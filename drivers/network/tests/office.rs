@@ -1,4 +1,4 @@
-//! Tests of what servers that move in from an office need: ports on its LAN, shared addresses, and a wrong MTU.
+//! Tests for servers migrated from an office: ports on its LAN, shared addresses, and a wrong MTU.
 
 mod lab;
 
@@ -56,7 +56,7 @@ struct Daemon {
 }
 
 impl Daemon {
-    /// `DIR` in `words` stands for a directory with the file `conf`.
+    /// Starts a daemon in the guest. `DIR` in `words` stands for a directory with the file `conf`.
     fn start(guest: &Guest, words: &str, configuration: &str) -> Self {
         let dir = tempfile::tempdir().expect("there is room");
         std::fs::write(dir.path().join("conf"), configuration).expect("is written");
@@ -210,7 +210,7 @@ fn the_platforms_dhcp_answers_its_guests_and_never_the_lan() {
     let mut tenants = office(vec![Port::new("files", 0, 101, 20), Port::new("spare", 0, 101, 21)]);
     lab.apply(&tenants);
     let files = moved_in(&lab, tenants.port("files"), "");
-    // Not even with a MAC that the DHCP server knows.
+    // A LAN host gets no lease, even with a MAC that the DHCP server knows.
     let desk = lab.outsider("desk", "10.77.0.99/24");
     desk.ip(&format!("link set eth0 address {}", tenants.port("spare").mac_text()));
     assert!(!desk.dhcp().iter().any(|line| line.starts_with("ip=")));
@@ -258,7 +258,7 @@ fn the_lan_learns_where_a_bridged_guest_restarted_though_it_sends_nothing() {
     is_served(&desk, "10.77.0.20", "files");
 }
 
-/// Two ports with the pair, whose group admits its members and HTTP.
+/// Two ports with `address` as an address pair. Their group allows its members and HTTP.
 fn pair(network: u32, address: &str) -> [Port; 2] {
     let rules = vec![
         Rule { protocol: Protocol::Number(112), from: Source::Group(group(1)) },
@@ -348,7 +348,7 @@ fn guests_that_ignore_the_mtu_and_icmp_transfer_large_files() {
     let (guests, desk) = (lab.guests(&tenants), lab.outsider("desk", "10.77.0.99/24"));
     let (one, two) = (&guests["one"], &guests["two"]);
     for guest in guests.values().chain([&desk]) {
-        // Without segmentation offload, as a card without a paravirtual driver may be.
+        // Disable segmentation offload, which a NIC without a paravirtual driver may lack.
         guest.ip("link set eth0 mtu 1500 gso_max_segs 1");
         let rules = "add table inet t ; add chain inet t c { type filter hook input priority 0 ; } ; \
                      add rule inet t c icmp type destination-unreachable drop ; \
@@ -364,7 +364,7 @@ fn guests_that_ignore_the_mtu_and_icmp_transfer_large_files() {
     transfer(one, &guests["far"], "10.0.1.13");
     transfer(&desk, one, "10.77.0.200");
 
-    // As large as a Kerberos ticket: the guest sends fragments of 1500 bytes.
+    // The datagram is as large as a Kerberos ticket, so the guest sends fragments of 1500 bytes.
     let receiver = two.datagrams(88);
     one.datagrams(0).send_to(&[7; 4000], "10.0.0.12:88").expect("it is sent");
     assert_eq!(receiver.recv(&mut [0; 8000]).expect("it arrives"), 4000);

@@ -1,4 +1,4 @@
-//! The floating address that leads to a server itself, where the application router listens.
+//! Tests of the server's own floating IP, at which the application router listens.
 
 mod lab;
 
@@ -127,7 +127,7 @@ fn only_its_ports_are_reached_on_a_server_without_routers_and_it_leaves_no_trace
     assert!(office.pings(ADDRESS));
     assert_eq!(interfaces(&lab), own_interfaces);
 
-    // As Docker publishes a container's port.
+    // Redirect a port, as Docker does when it publishes a container's port.
     let chain = "type nat hook prerouting priority dstnat ; tcp dport 2222 redirect to 22 ;";
     lab.on_server(0, &format!("nft add table ip other {{ chain c {{ {chain} }} ; }}"));
     for port in [SSH, 2222, PLATFORM_PORTS[1]] {
@@ -146,7 +146,7 @@ fn only_its_ports_are_reached_on_a_server_without_routers_and_it_leaves_no_trace
     lab.apply(&none);
     assert_eq!(seen(&lab), before);
     assert_eq!(office.asks(ADDRESS, 443), None);
-    // Also for a driver that never saw it ordered.
+    // A restarted driver also removes the address, although it never saw it in a desired state.
     lab.apply(&tenants);
     lab.nodes[0].restart();
     lab.apply(&none);
@@ -161,7 +161,7 @@ fn guests_of_every_node_reach_its_ports_and_nothing_else() {
     let to_c =
         |address| Floating { address: ipv4(address), uplink: 0, leads_to: LeadsTo::Port(ipv4("10.0.0.13")) };
     tenants.floating = vec![("c", to_c("10.77.0.200"))];
-    // Even where guests may reach the servers themselves.
+    // The address's rules must hold even on an uplink that lets guests reach the servers themselves.
     tenants.uplinks[0].reaches_servers = true;
     lab.apply(&tenants);
     let guests = lab.guests(&tenants);
@@ -204,14 +204,14 @@ fn another_node_takes_it_over_at_once_and_the_old_holder_does_not_take_it_back()
     lab.apply_to(0, &on_first);
     assert!(!holds(&lab, 0), "after a power cut it asks first");
 
-    // Its order changes, so it takes the address; the other node's order is old now.
+    // A node whose desired state changes takes the address; the other node's state is now outdated.
     lab.apply_to(0, &on_second);
     lab.apply_to(0, &on_first);
     until("the old holder gives way", || !holds(&lab, 1));
     lab.apply_to(1, &on_second);
     assert!(holds(&lab, 0) && !holds(&lab, 1));
 
-    // An order without it also ends a claim from before the power cut: the next one is new.
+    // A desired state without the address ends a claim from before the power cut, so the next claim is new.
     lab.lose_power(0);
     lab.apply_to(1, &on_second);
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n1"), "nobody else answers for it");
@@ -224,7 +224,7 @@ fn another_node_takes_it_over_at_once_and_the_old_holder_does_not_take_it_back()
 fn a_holder_that_was_cut_off_does_not_draw_clients_back_by_its_arp_requests() {
     let (lab, tenants, office) = town(2);
     lab.apply(&held_by(0, &tenants));
-    // Without a loss of carrier, as when a switch further away fails.
+    // Partition the server without a loss of carrier, as when a more distant switch fails.
     let network = format!("scp-{}-net", lab.servers.run.id);
     let switch = Guest { name: "switch".into(), namespace: network };
     let cable = |state: &str| switch.ip(&format!("link set n1 {state}"));
@@ -234,7 +234,7 @@ fn a_holder_that_was_cut_off_does_not_draw_clients_back_by_its_arp_requests() {
     assert!(holds(&lab, 0), "it missed the announcement");
     let mac = lab.ip(1, "-br link show eth0").split_whitespace().nth(2).expect("has one").to_owned();
     office.ip(&format!("neigh replace {ADDRESS} dev eth0 lladdr {mac} nud stale"));
-    // As a retransmission to one of its former clients does.
+    // The former holder sends from the address, as it would in a retransmission to a client.
     let (client, old) = (office.datagrams(5000), lab.server(0));
     let socket = old.inside(|| std::net::UdpSocket::bind((ADDRESS, 0))).expect("it has the address");
     socket.send_to(b"a", (OFFICE, 5000)).expect("leaves the server");
@@ -301,6 +301,6 @@ fn it_is_repaired_and_a_new_driver_takes_it_over_without_a_lost_packet() {
     let before = pings.answers();
     until("pings are answered", || pings.answers() > before);
     assert_eq!(pings.lost(), 0, "of {}", pings.answers());
-    // More than was buffered meanwhile.
+    // Read more than could have been buffered meanwhile.
     stream.read_exact(&mut vec![0; before as usize + 10]).expect("the connection goes on");
 }

@@ -1,4 +1,4 @@
-//! Between guests and servers: allowances, the platform's ports, tunnels and the connection table.
+//! Tests of the boundary between guests and servers: allowances, platform ports, tunnels and connection limits.
 
 mod lab;
 
@@ -148,7 +148,7 @@ fn a_project_has_a_bounded_share_of_the_connection_table_in_each_direction() {
     assert_eq!(outbound.len(), 20);
     assert_eq!(connections(&guests["b"], "10.77.0.99:389").len(), 20, "another project has its own share");
     assert_eq!(connections(&office, "10.77.0.200:389").len(), 20);
-    // Counting is no change of the rules, and connections within the bound go on.
+    // Connection counts do not appear as changed rules, and connections within the limit continue.
     lab.apply(&tenants);
     let (mut first, _) = outside.accept().expect("the guest connected");
     first.set_read_timeout(Some(SOON)).expect("a limit above zero");

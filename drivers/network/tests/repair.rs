@@ -1,4 +1,4 @@
-//! What others break is fixed, and what works is left alone.
+//! Tests that the driver repairs other programs' changes, and leaves a working configuration alone.
 
 mod lab;
 
@@ -88,7 +88,7 @@ fn a_new_process_takes_over_and_no_packet_is_lost() {
     for _ in 0..5 {
         lab.nodes[0].restart();
         lab.apply(&tenants);
-        // Rules change in progress too.
+        // Also change the rules while the pings run.
         tenants.port_mut("a").rules.rotate_left(1);
         tenants.port_mut("a").groups.push(1);
         lab.apply(&tenants);

@@ -54,7 +54,7 @@ fn only_what_a_rule_allows_comes_in_and_answers_always_do() {
     assert_eq!(guests["other"].asks("10.0.0.12", 80).as_deref(), Some("db"));
 }
 
-/// An open connection, and whether what is said on it arrives.
+/// Both ends of an open connection, for checking whether data still passes.
 struct Talk(TcpStream, TcpStream);
 
 impl Talk {
@@ -98,7 +98,7 @@ fn a_guest_speaks_with_its_own_addresses_only() {
     let (a, b) = (&guests["a"], &guests["b"]);
     assert!(b.pings("10.0.0.11") && b.pings("fd53:1::b"));
 
-    // Addresses of c, who is silent from now on: b would have to believe a.
+    // Guest a spoofs the addresses of c. With c down, only the rules keep b from accepting that.
     guests["c"].ip("link set eth0 down");
     a.ip("address add 10.0.0.13/32 dev eth0");
     a.ip("address add fd53:1::d/128 dev eth0 nodad");
@@ -109,7 +109,7 @@ fn a_guest_speaks_with_its_own_addresses_only() {
         assert!(a.is_heard_as(own, b, to) && !a.is_heard_as(stolen, b, to), "a passes for {stolen}");
     }
 
-    // The hardware address of c.
+    // Guest a spoofs the MAC of c.
     a.ip(&format!("link set eth0 address {}", tenants.port("c").mac_text()));
     assert!(!a.is_heard_as("10.0.0.11", b, "10.0.0.12") && !a.pings("10.0.0.1"));
 }
@@ -153,13 +153,13 @@ fn answers_of_guests_that_play_the_router_are_not_heard() {
                  --dhcp-range=10.0.0.50,10.0.0.60 --enable-ra --dhcp-range=fd66::,ra-only --ra-param=eth0,4,1800";
     let mut rogue = guests["rogue"].command(&words.split_whitespace().collect::<Vec<_>>().join(" "));
     let mut rogue = rogue.spawn().expect("dnsmasq is installed");
-    // Only the guest's own is left to answer.
+    // Kill the router's DHCP server, so that only the rogue one can answer.
     lab.in_router(0, 1, "pkill -9 -F /run/scp/network/dns/1/pid");
     let address =
         || guests["victim"].dhcp().iter().find_map(|told| Some(told.strip_prefix("ip=")?.to_string()));
     let has_rogue_route = || guests["victim"].says("ip -6 address show dev eth0").contains("fd66:");
     assert_eq!((address(), has_rogue_route()), (None, false));
-    // Without the rules it would be heard.
+    // Control case: without the rules, the rogue server's replies arrive.
     lab.in_router(0, 1, "nft flush ruleset");
     assert!(address().is_some_and(|address| address.starts_with("10.0.0.5")));
     until("the rogue announces itself", has_rogue_route);

@@ -16,15 +16,15 @@ use scp_servers::run;
 
 /// One network, with a guest on each of two nodes.
 fn tenants() -> Tenants {
-    // The second is called as nobody should be: dnsmasq has a meaning for the word.
+    // The second guest is named `1h`, which dnsmasq could parse as a lease time.
     Tenants::in_one_network(vec![Port::new("web", 0, 101, 11), Port::new("1h", 1, 101, 12)])
 }
 
-/// The address that DHCPv6 offers it.
+/// The address that DHCPv6 offers the guest.
 fn dhcp6(guest: &Guest, mac: [u8; 6]) -> Option<Ipv6Addr> {
     const SOLICIT: u8 = 1;
     let client = [&[0, 1, 0, 10, 0, 3, 0, 1], &mac[..]].concat();
-    // IA_NA 1, without an address and without wishes for its times.
+    // The option IA_NA with id 1, without an address or preferred times.
     let address = [0, 3, 0, 12, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0];
     let message = [&[SOLICIT, 1, 2, 3], &client[..], &address].concat();
     let answer = guest.inside(|| {
@@ -71,13 +71,13 @@ fn a_guest_gets_its_addresses_its_name_and_the_width_of_its_network() {
         assert!(guest.says("sysctl net.ipv6.conf.eth0.mtu").contains("1450"));
         assert!(!guest.says("ip -6 address show dev eth0").contains("fd53"), "it gives itself no address");
     }
-    // An address that goes from one port to another is the other's at once.
+    // An address that moves to another port is leased to that port immediately.
     tenants.ports[0].number = 13;
     tenants.ports.push(Port::new("new", 0, 101, 11));
     lab.apply(&tenants);
     let told = lab.guest(tenants.port("new")).dhcp();
     assert!(told.contains(&"ip=10.0.0.11".into()), "{told:#?}");
-    // Also if no port had it in between.
+    // That also holds if the address was unused in between.
     tenants.ports.pop();
     lab.apply(&tenants);
     tenants.ports.push(Port::new("later", 0, 101, 11));

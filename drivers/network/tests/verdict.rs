@@ -23,17 +23,17 @@ use scp_model::network::{
     verdict::{Packet, Payload, allowed_by},
 };
 
-/// Each case sends some dozens of packets and waits once.
+/// Number of random cases. Each sends some dozens of packets and waits once.
 const CASES: u32 = 16;
-/// Generous for a busy machine: what arrives is refused within a millisecond.
+/// Timeout for a TCP refusal, which takes a millisecond. It is generous, for a busy machine.
 const REFUSED_WITHIN: Duration = Duration::from_millis(300);
-/// Beside each other, through the gateway, to another node through it, and from another node. Each hears one.
+/// Senders and their distinct receivers: same bridge, routed, routed to another node, and from another node.
 const PAIRS: [(&str, &str); 4] = [("a", "b"), ("b", "c"), ("c", "d"), ("d", "a")];
 const SERVERS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(10, 77, 0, 11)), IpAddr::V4(Ipv4Addr::new(10, 77, 0, 12))];
-/// Ports that are tried.
+/// The destination ports that are probed.
 const PORTS: [u16; 4] = [10, 11, 12, 13];
-/// Always open to everybody, for UDP: what arrives here came after all that was sent before.
+/// A UDP port that is always open. A datagram to it marks the end of the probes sent before.
 const LAST: u16 = 99;
 
 fn rule() -> impl Strategy<Value = Rule> {
@@ -64,10 +64,10 @@ fn wishes() -> impl Strategy<Value = Vec<Wishes>> {
 
 type Sockets = BTreeMap<u16, UdpSocket>;
 
-/// What of TCP and UDP arrives from a guest at an address of another, whose sockets these are.
+/// Sends TCP and UDP probes to the guest that owns `sockets`, and returns which arrive.
 fn arrivals(from: &Guest, to: IpAddr, sockets: &Sockets) -> Vec<(Payload, bool)> {
     let own = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-    // Nobody listens: what arrives is refused at once.
+    // The TCP ports are closed, so a refusal shows that the packet arrived.
     let is_refused = |port: u16| {
         let found = TcpStream::connect_timeout(&SocketAddr::new(to, port), REFUSED_WITHIN);
         found.expect_err("nobody listens").kind() == ErrorKind::ConnectionRefused
@@ -86,7 +86,7 @@ fn arrivals(from: &Guest, to: IpAddr, sockets: &Sockets) -> Vec<(Payload, bool)>
     tcp.chain(udp).collect()
 }
 
-/// What the model says of the same packets.
+/// The model's prediction of which probes arrive.
 fn verdicts(tenants: &Tenants, from: &str, to: &str, family: usize) -> Vec<(Payload, bool)> {
     let port = tenants.port(to);
     let order = tenants.order(port.node, &SERVERS);
@@ -99,7 +99,7 @@ fn verdicts(tenants: &Tenants, from: &str, to: &str, family: usize) -> Vec<(Payl
     payloads.map(verdict).collect()
 }
 
-/// The rules for everything that is sent last.
+/// Rules that allow the end marker, which is sent to the port `LAST`.
 fn last() -> [Rule; 2] {
     let protocol = Protocol::Udp { first: LAST, last: LAST };
     ["0.0.0.0/0", "::/0"].map(|text| Rule { protocol, from: Source::Range(range(text)) })

@@ -1,4 +1,4 @@
-//! The OpenFlow pipeline of the bridge, as text for `ovs-ofctl`, and what its listing says.
+//! Generates the bridge's OpenFlow pipeline as text for `ovs-ofctl`, and parses its listing.
 //!
 //! ```text
 //! table 0: from the VXLAN port and a member ─▶ table 1: by tunnel id ─▶ the network's port
@@ -60,12 +60,12 @@ pub(super) fn send(id: u32, port: &str, mac: &str, nodes: &[IpAddr]) -> String {
     format!("add cookie={id},{matching},actions=set_field:{id}->tun_id{outputs}")
 }
 
-/// What the flows of one tunnel do.
+/// The observed flows of one tunnel.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// The address at which it receives frames for its port.
+    /// The node address at which the tunnel receives frames for its port.
     pub(super) local: Option<IpAddr>,
-    /// MACs and their nodes.
+    /// The remote MACs, each with a node to which its frames are sent.
     pub(super) destinations: BTreeSet<(String, IpAddr)>,
 }
 
@@ -93,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    /// As Open vSwitch 3.1 prints it.
+    /// A flow listing as Open vSwitch 3.1 prints it.
     const LISTING: &str = r#" cookie=0x65, table=1, tun_id=0x65,tun_ipv6_dst=fd00::2 actions=output:scpt101
  cookie=0x65, table=2, priority=2,in_port=scpt101,dl_dst=02:00:00:00:00:09 actions=set_field:0x65->tun_id,set_field:fd00::1->tun_ipv6_dst,output:"scp-vxlan"
  cookie=0x65, table=2, priority=1,in_port=scpt101 actions=set_field:0x65->tun_id,set_field:10.77.0.12->tun_dst,output:"scp-vxlan",set_field:10.77.0.13->tun_dst,output:"scp-vxlan"

@@ -51,7 +51,7 @@ const UPTIME_S_MIN: u64 = 10;
 /// sFlow samples one in this many frames, as Open vSwitch does by default.
 const SAMPLING: u32 = 400;
 
-/// What an administrator has configured on this server.
+/// The administrator's Open vSwitch settings for this server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OvsOptions {
     /// An interface that gets a copy of every frame that the tunnels carry.
@@ -172,7 +172,7 @@ fn check_mirror(name: &str) -> Result<(), NetworkError> {
 }
 
 impl Ovs {
-    /// `local` is this node's mesh address. Touches nothing.
+    /// Creates the back end without changing the server. `local` is this node's mesh address.
     pub fn new(local: IpAddr, options: OvsOptions) -> Self {
         Self {
             local,

@@ -38,7 +38,7 @@ struct History {
     last: Option<UplinkState>,
     /// Number of consecutive rounds with the outcome `last`.
     streak: u32,
-    /// The kernel's counter, which also shows an interruption between two rounds.
+    /// The kernel's count of carrier changes, which also shows an interruption between two rounds.
     carrier_changes: String,
     /// For each address that this node holds, the rounds since its takeover or the last interruption.
     ages: BTreeMap<Ipv4Addr, u32>,

@@ -64,7 +64,7 @@ pub(super) fn add(bridge: &mut Table, inet: &mut Table, router: &Router, lan: &L
     close_servers(inet, lan);
 }
 
-/// Renders [`Lan::blocker`].
+/// Adds the rules that implement [`Lan::blocker`].
 fn close_servers(inet: &mut Table, lan: &Lan) {
     inet.set("servers", "type ipv4_addr")
         .extend(lan.servers.iter().map(|at| (at.to_string(), String::new())));

@@ -26,7 +26,7 @@ pub(crate) struct Table {
 /// An nftables set, or a map if its elements have values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Set {
-    /// `set` or `map`.
+    /// The nftables keyword: `set` or `map`.
     word: &'static str,
     /// The set's type, such as `type ipv4_addr : verdict`.
     of: &'static str,

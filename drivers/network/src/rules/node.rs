@@ -3,7 +3,7 @@
 //!
 //! What guests send is checked packet by packet, so revoking an allowance cuts its connections. Replies always pass.
 //!
-//! The table is one among others there. What it accepts another may still drop; what it drops is dropped.
+//! The namespace has other programs' tables too. They may drop what this table accepts, but not undo its drops.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -189,7 +189,7 @@ fn replies_then_limit() -> Vec<String> {
 fn from_guests() -> Vec<String> {
     let mut rules = replies_then_limit();
     rules.extend(["udp", "tcp"].map(|it| format!("ip daddr {TRANSIT} {it} dport {RESOLVER_PORT} accept")));
-    // The chain `to_own` has dropped what is not for its ports.
+    // The chain `to_own` has already dropped packets to the address's other ports.
     rules.push("ip daddr @own accept".into());
     // This also covers an address that the server got after these rules were made.
     rules.push(format!("{TO_PLATFORM_PORT} drop"));

@@ -1,7 +1,7 @@
 //! The rules for ports that depart from the default: disabled ports, egress rules and address pairs.
 //!
-//! Only the bridge table knows a packet's port, and only the inet table knows its connection. A packet mark carries the one to
-//! the other:
+//! Only the bridge table knows a packet's port, and only the inet table knows its connection. Packet marks
+//! pass this information between them:
 //!
 //! ```text
 //! egress:  bridge prerouting marks the port's policy ─▶ inet `egress` accepts replies and what the policy allows
@@ -226,7 +226,7 @@ pub(super) fn unrouted_rules(router: &Router) -> Vec<String> {
     let subnets = router.segments.values().flat_map(|segment| &segment.subnets);
     let routed = [format!("iifname \"{OUTSIDE}\""), format!("ether daddr {}", names::mac(GATEWAY_MAC))];
     if subnets.clone().next().is_some() && subnets.clone().all(|subnet| !subnet.is_routed) {
-        // This includes the ranges of pairs and routes.
+        // Drop all routed traffic, including that of address pairs and static routes.
         return routed.map(|routed| format!("{routed} drop")).into();
     }
     let mut rules = Vec::new();

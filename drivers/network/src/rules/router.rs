@@ -56,7 +56,7 @@ pub(crate) fn rules(router: &Router, mtu: u32) -> Ruleset {
 
 /// Lowers TCP's maximum segment size to what fits the tunnels, for guests that ignore the announced MTU and drop ICMP.
 fn clamp_segments(inet: &mut Table, mtu: u32) {
-    // The headers of IP and TCP.
+    // Subtract the sizes of the IP and TCP headers.
     let rules = [("ipv4", mtu - 40), ("ipv6", mtu - 60)].map(|(family, size)| {
         format!(
             "meta nfproto {family} tcp flags & syn == syn tcp option maxseg size > {size} tcp option maxseg size set {size}"
@@ -273,7 +273,7 @@ pub(super) fn add_group(table: &mut Table, group: ResourceId, members: &BTreeSet
 pub(super) enum Peer {
     Source,
     Destination,
-    /// The source, in the bridge table.
+    /// The source address, for rules in the bridge table.
     SourceOfFrame,
 }
 
@@ -318,7 +318,7 @@ pub(super) fn policy_rules(
     allowed.chain(["drop".into()]).collect()
 }
 
-/// Returns `None` if the protocol matches nothing.
+/// The nftables match for a protocol, or `None` if it can match no packet.
 pub(super) fn protocol(protocol: Protocol, is_ipv4: bool) -> Option<String> {
     let ports = |name: &str, first: u16, last: u16| match first.cmp(&last) {
         Ordering::Less => Some(format!("{name} dport {first}-{last} ")),

@@ -31,13 +31,13 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::tenants::Tenants;
 
-/// Generous: the machine may be loaded; what is waited for takes milliseconds.
+/// Timeout for events that take milliseconds. It is generous, because the machine may be loaded.
 pub const SOON: Duration = Duration::from_secs(30);
-/// What is to be answered is answered at once, and what is dropped never is.
+/// Timeout for a reply. It is short, because a packet is either answered immediately or dropped.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
 pub struct Lab {
-    // In this order: drivers let go of the servers before those end.
+    // Declared before the servers, so that the drivers are dropped first.
     pub nodes: Vec<Node>,
     pub servers: Servers,
 }
@@ -70,9 +70,9 @@ impl Lab {
         Self { nodes, servers }
     }
 
-    /// Everything on a server is gone at once, and it comes back with its disks.
+    /// Cuts a server's power, and restarts it with its disks.
     pub fn lose_power(&mut self, node: usize) {
-        // The driver's threads are on the server.
+        // Drop the driver first, because its threads are in the server's namespaces.
         drop(self.nodes.remove(node));
         let server = &mut self.servers.servers[node];
         server.kill_everything().expect("all die");
@@ -83,12 +83,12 @@ impl Lab {
         format!("scp-{}-{what}", self.servers.run.id)
     }
 
-    /// A namespace without a link yet; `suffix` tells several of one port apart.
+    /// Creates a namespace without a link. `suffix` distinguishes several namespaces of one port.
     pub fn sandbox(&self, port: &tenants::Port, suffix: &str) -> Guest {
         Guest::new(&self.name(&format!("{}{suffix}", port.name)), port.name)
     }
 
-    /// Somebody on the servers' own network, who is no server.
+    /// Adds a host that is not a server to the servers' own network.
     pub fn outsider(&self, name: &str, address: &str) -> Guest {
         let guest = Guest::new(&self.name(name), name);
         let (network, link) = (self.name("net"), format!("o-{name}"));
@@ -109,7 +109,7 @@ impl Lab {
         Guest { name: "switch".into(), namespace: self.name("net") }
     }
 
-    /// A second cable of a server, to somebody outside. Its own end is up and has no address.
+    /// Connects another NIC of a server to a new outside host. The server's end is up and has no address.
     pub fn cable(&self, node: usize, device: &str, name: &str, address: &str) -> Guest {
         let (guest, server) = (Guest::new(&self.name(name), name), self.name(&format!("n{}", node + 1)));
         ip(&format!("-n {server} link add {device} type veth peer name eth0 netns {}", guest.namespace));
@@ -119,7 +119,7 @@ impl Lab {
         guest
     }
 
-    /// Gives a node its order; answers what was repaired.
+    /// Applies a node's desired state, and returns the repairs.
     pub fn apply_to(&self, node: usize, tenants: &Tenants) -> Vec<String> {
         let servers: Vec<_> = self.nodes.iter().map(|node| node.address).collect();
         let order = tenants.order(node, &servers);
@@ -127,14 +127,14 @@ impl Lab {
         done.expect("the order can be carried out").into_iter().map(|repair| repair.what).collect()
     }
 
-    /// Gives every node its order, of which nobody changed anything.
+    /// Applies every node's desired state, and asserts that nothing needed repair.
     pub fn apply(&self, tenants: &Tenants) {
         for node in 0..self.nodes.len() {
             assert_eq!(self.apply_to(node, tenants), Vec::<String>::new());
         }
     }
 
-    /// All guests, with their addresses as DHCP would give them; each serves port 80.
+    /// Starts all guests, with the addresses that DHCP would assign. Each serves port 80.
     pub fn guests(&self, tenants: &Tenants) -> BTreeMap<&'static str, Guest> {
         let guests = tenants.ports.iter().map(|port| {
             let guest = self.guest(port);
@@ -145,14 +145,14 @@ impl Lab {
         guests.collect()
     }
 
-    /// What a command says in the namespace of a router.
+    /// Runs a command in a router's namespace, and returns its output.
     pub fn in_router(&self, node: usize, router: u32, words: &str) -> String {
         let mut command = self.servers.servers[node].command("nsenter").expect("the server is on");
         command.arg(format!("--net=/run/netns/scp-router-{router}")).args(words.split(' '));
         output(&mut command).expect("works")
     }
 
-    /// What a command on a server says.
+    /// Runs a command on a server, and returns its output.
     pub fn on_server(&self, node: usize, words: &str) -> String {
         let mut words = words.split(' ');
         let program = words.next().expect("a command has a program");
@@ -160,25 +160,25 @@ impl Lab {
         output(command.args(words)).expect("works")
     }
 
-    /// A server's own network, to speak from it.
+    /// Returns a server's own network namespace, for sending packets from it.
     pub fn server(&self, node: usize) -> Guest {
         Guest { name: "server".into(), namespace: self.name(&format!("n{}", node + 1)) }
     }
 
-    /// What a server's own `ip` says.
+    /// Runs `ip` in a server's namespace, and returns its output.
     pub fn ip(&self, node: usize, words: &str) -> String {
         let server = self.name(&format!("n{}", node + 1));
         output(Command::new("ip").args(["-n", &server]).args(words.split(' '))).expect("the server has links")
     }
 
-    /// A guest on a node: its tap is prepared, opened, and plugged in.
+    /// Starts a guest on its node: its tap is prepared, opened, and plugged in.
     pub fn guest(&self, port: &tenants::Port) -> Guest {
         let guest = self.sandbox(port, "");
         self.boot(&guest, port);
         guest
     }
 
-    /// A veth pair from the port's server to the guest.
+    /// Creates a veth pair from the port's server to the guest.
     pub fn wire(&self, guest: &Guest, port: &tenants::Port) {
         let (tap, server) = (scp_network::tap(port.id()), self.name(&format!("n{}", port.node + 1)));
         let mac = port.mac_text();
@@ -186,7 +186,7 @@ impl Lab {
         ip(&format!("link add {tap} netns {server} type veth {peer}"));
     }
 
-    /// As a hypervisor would do it, or the driver of instances.
+    /// Connects the guest to its port, as a hypervisor or the instance driver would.
     pub fn boot(&self, guest: &Guest, port: &tenants::Port) {
         self.wire(guest, port);
         self.plug(guest, port);
@@ -207,13 +207,13 @@ impl Lab {
 impl Node {
     fn switch_on(server: &mut Server) -> Self {
         server.start().expect("switches on");
-        // The anchor's root is `/proc/PID/root`.
+        // The server's root is `/proc/PID/root`, so its mount namespace is `/proc/PID/ns/mnt`.
         let mounts = server.path("").expect("is on").with_file_name("ns/mnt");
         Self::start(&server.network(), &mounts, &server.address)
     }
 
     fn start(network: &Path, mounts: &Path, address: &str) -> Self {
-        // Opened here: threads are started by threads that are inside already.
+        // Open the namespaces now, because later threads are started from inside them.
         let [network, mounts] = [network, mounts].map(|path| File::open(path).expect("the server is on"));
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
@@ -233,13 +233,13 @@ impl Node {
         node
     }
 
-    /// The server is known to the others by another address.
+    /// Restarts the driver with another mesh address.
     pub fn move_to(&mut self, address: IpAddr) {
         (self.address, self.config.own_address) = (address, address);
         self.restart();
     }
 
-    /// The driver ends, as its process would, and another one begins.
+    /// Replaces the driver with a new one, as a restart of its process would.
     pub fn restart(&mut self) {
         self.networks = None;
         let config = self.config.clone();
@@ -248,7 +248,7 @@ impl Node {
         self.networks = Some(opened.expect("what is there is adopted"));
     }
 
-    /// Does something with the driver, on the server.
+    /// Runs `work` with the driver, in the server's namespaces.
     pub fn run<T, F>(&self, work: impl FnOnce(Networks) -> F) -> T
     where
         T: Send + 'static,
@@ -260,7 +260,7 @@ impl Node {
     }
 }
 
-/// A network namespace that plays a guest, or anybody else.
+/// A network namespace that acts as a guest or any other host.
 pub struct Guest {
     pub name: String,
     pub namespace: String,
@@ -278,7 +278,7 @@ impl Guest {
         ip(&format!("-n {} {words}", self.namespace));
     }
 
-    /// Has the addresses of its port, as DHCP would give them.
+    /// Assigns the guest its port's addresses, as DHCP would.
     pub fn configure(&self, tenants: &Tenants) {
         let network = tenants.network(tenants.port(&self.name));
         let [address4, address6] = tenants.addresses(&self.name);
@@ -288,20 +288,20 @@ impl Guest {
         self.ip("-6 route replace default via fe80::1 dev eth0");
     }
 
-    /// A command on it.
+    /// Builds a command that runs in the guest's namespace.
     pub fn command(&self, words: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.namespace)).args(words.split(' '));
         command
     }
 
-    /// What a command there says, however it ends.
+    /// Runs a command in the guest, and returns its output whatever its exit status.
     pub fn says(&self, words: &str) -> String {
         let done = self.command(words).output().expect("nsenter is installed");
         String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned()
     }
 
-    /// Does something in its namespace.
+    /// Runs `work` in the guest's namespace.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let network = File::open(Path::new("/run/netns").join(&self.namespace)).expect("the guest is there");
         let inside = || {
@@ -311,33 +311,33 @@ impl Guest {
         std::thread::scope(|scope| scope.spawn(inside).join().expect("the guest's work does not panic"))
     }
 
-    /// Whether an address answers its pings.
+    /// Whether an address answers the guest's pings.
     pub fn pings(&self, address: &str) -> bool {
         let program = if address.contains(':') { "ping6" } else { "ping" };
         run(&mut self.command(&format!("busybox {program} -c 1 -W 1 {address}"))).is_ok()
     }
 
-    /// Listens on all its addresses, and says to everybody who it is and who they are.
+    /// Listens on all addresses, and sends each client the guest's name and the client's address.
     pub fn serve(&self, port: u16) {
         let name = self.name.clone();
         let listener = self.inside(|| TcpListener::bind(("::", port)).expect("the port is free"));
         std::thread::spawn(move || {
             for mut visitor in listener.incoming().flatten() {
                 let from = visitor.peer_addr().map(|address| address.ip().to_canonical().to_string());
-                // Who leaves early needs no answer.
+                // Ignore the error: the client may already have disconnected.
                 let _ = visitor.write_all(format!("{name} to {}", from.unwrap_or_default()).as_bytes());
             }
         });
     }
 
-    /// A socket for UDP on its IPv4 addresses; 0: on any port.
+    /// Binds a UDP socket on all IPv4 addresses. Port 0 selects any free port.
     pub fn datagrams(&self, port: u16) -> UdpSocket {
         let socket = self.inside(|| UdpSocket::bind(("0.0.0.0", port))).expect("the port is free");
         socket.set_read_timeout(Some(SOON)).expect("a limit above zero");
         socket
     }
 
-    /// Speaks all the time to everybody who comes, and does not listen.
+    /// Listens at the port, and sends data continuously to each client without reading any.
     pub fn stream(&self, port: u16) {
         let listener = self.inside(|| TcpListener::bind(("::", port)).expect("the port is free"));
         std::thread::spawn(move || {
@@ -351,7 +351,7 @@ impl Guest {
         });
     }
 
-    /// Listens to what [`Self::stream`] says.
+    /// Connects to a server that [`Self::stream`] has started.
     pub fn listen(&self, address: &str, port: u16) -> TcpStream {
         let address = SocketAddr::new(address.parse().expect("an address"), port);
         let stream = self.inside(|| TcpStream::connect_timeout(&address, SOON)).expect("somebody answers");
@@ -359,7 +359,7 @@ impl Guest {
         stream
     }
 
-    /// What it is told when it asks for an address, as `name=value`. Nothing: nobody answers.
+    /// Requests a DHCP lease, and returns its options as `name=value`. Empty if no server answers.
     pub fn dhcp(&self) -> Vec<String> {
         let dir = tempfile::tempdir().expect("there is room for a script");
         let script = dir.path().join("told");
@@ -373,7 +373,7 @@ impl Guest {
         told.lines().filter(|line| line.contains('=')).map(Into::into).collect()
     }
 
-    /// Whether a packet with that sender arrives at an address of another guest.
+    /// Whether a datagram with the source address `own` reaches `other` at `address`.
     pub fn is_heard_as(&self, own: &str, other: &Guest, address: &str) -> bool {
         let socket = |guest: &Guest, address: &str| {
             let address: IpAddr = address.parse().expect("an address");
@@ -385,12 +385,12 @@ impl Guest {
         to.recv(&mut [0]).is_ok()
     }
 
-    /// Who answers there, if anybody does.
+    /// Returns the name of the guest that answers at this address and port, if any.
     pub fn asks(&self, address: &str, port: u16) -> Option<String> {
         Some(self.hears(address, port)?.split(' ').next()?.to_string())
     }
 
-    /// As whom it is seen there, if anybody answers.
+    /// Returns this guest's source address as the server at `address` sees it, if that answers.
     pub fn is_seen_as(&self, address: &str, port: u16) -> Option<String> {
         Some(self.hears(address, port)?.split(' ').next_back()?.to_string())
     }
@@ -405,7 +405,7 @@ impl Guest {
     }
 }
 
-/// Pings all the time, as long as it lives.
+/// A process that pings continuously until this is dropped.
 pub struct Pings {
     child: Child,
     heard: Arc<Heard>,
@@ -414,7 +414,7 @@ pub struct Pings {
 #[derive(Default)]
 struct Heard {
     answers: AtomicU32,
-    /// The number of the last one that was answered; the first has 0.
+    /// The sequence number of the last answered ping, starting at 0.
     last: AtomicU32,
 }
 
@@ -431,7 +431,7 @@ impl Pings {
             let number = |line: &str| line.split_once("seq=")?.1.split(' ').next()?.parse().ok();
             for line in BufReader::new(said).lines().map_while(Result::ok) {
                 if let Some(number) = number(&line) {
-                    // In this order, or `lost` could see an answer's number before its count.
+                    // Count first, or `lost` could see a reply's sequence number before its count.
                     counted.answers.fetch_add(1, Ordering::SeqCst);
                     counted.last.store(number, Ordering::SeqCst);
                 }
@@ -444,9 +444,9 @@ impl Pings {
         self.heard.answers.load(Ordering::SeqCst)
     }
 
-    /// How many were not answered, though later ones were.
+    /// The number of unanswered pings before the last answered one.
     pub fn lost(&self) -> u32 {
-        // In this order: an answer that comes meanwhile is no loss.
+        // Read the sequence number first, so that a concurrent reply does not count as a loss.
         let last = self.heard.last.load(Ordering::SeqCst);
         (last + 1).saturating_sub(self.answers())
     }
@@ -454,7 +454,7 @@ impl Pings {
 
 impl Drop for Pings {
     fn drop(&mut self) {
-        // Ended already is as good.
+        // Ignore the error: the process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -464,7 +464,7 @@ fn ip(words: &str) {
     run(Command::new("ip").args(words.split(' '))).expect("the machine makes links");
 }
 
-/// Waits until something is so.
+/// Waits until the condition holds.
 pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     assert!(wait_until(SOON, || is_so().then_some(())).is_some(), "{what}, after {SOON:?}");
 }

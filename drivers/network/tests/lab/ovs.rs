@@ -67,7 +67,7 @@ impl Lab {
     pub fn crash_ovs(&self, node: usize) {
         let pid = self.on_server(node, "cat /run/openvswitch/ovs-vswitchd.pid");
         self.on_server(node, &format!("kill -9 {}", pid.trim()));
-        // Its last thread holds the lock on the pid file.
+        // The daemon holds the lock on its pid file until its last thread exits.
         let server = &self.servers.servers[node];
         until("ovs-vswitchd starts again", || {
             let mut words = VSWITCHD.split(' ');

@@ -19,7 +19,7 @@ use scp_model::{
     },
 };
 
-/// The mesh's and the API's.
+/// The ports of the mesh and the API.
 pub const PLATFORM_PORTS: [u16; 2] = [7600, 8443];
 
 /// A network with one subnet of each family. The gateways are `.1` and `::1`.
@@ -30,21 +30,21 @@ pub struct Network {
     pub range4: IpRange,
     pub range6: IpRange,
     pub is_routed: bool,
-    /// Of its IPv4 subnet.
+    /// The options of the network's IPv4 subnet.
     pub options: SubnetOptions,
 }
 
 #[derive(Debug, Clone)]
 pub struct Port {
     pub name: &'static str,
-    /// Place of its node in the lab.
+    /// The index of the port's node in the lab.
     pub node: usize,
     pub network: u32,
-    /// Its addresses end in it.
+    /// The host part of the port's addresses.
     pub number: u8,
     pub groups: Vec<u8>,
     pub rules: Vec<Rule>,
-    /// Of an application instance, not of a VM.
+    /// Whether the port belongs to an application instance instead of a VM.
     pub is_instance: bool,
     pub filter: PortFilter,
 }
@@ -54,21 +54,21 @@ pub struct Tenants {
     pub networks: Vec<Network>,
     pub ports: Vec<Port>,
     pub uplinks: Vec<Uplink>,
-    /// With the port that each is for.
+    /// Floating IPs, each with the name of its port.
     pub floating: Vec<(&'static str, Floating)>,
-    /// Floating addresses whose ports are forwarded, and the node that does it. For cities with one router.
+    /// The entrance node, and the floating IPs whose ports it forwards. Only for cities with one router.
     pub forwarded: Option<(usize, Vec<Floating>)>,
     /// The address that leads to a server itself, and the node that holds it.
     pub own: Option<(usize, OwnFloating)>,
     pub closed: BTreeSet<u32>,
-    /// By router; each router is a project of its own.
+    /// The allowances of each router. Each router is a project of its own.
     pub allowed: BTreeMap<u32, BTreeSet<Allowance>>,
     pub connections_max: Option<u32>,
-    /// For cities with one router.
+    /// Static routes. Only for cities with one router.
     pub routes: Vec<StaticRoute>,
     /// Routers that are bridged to the first uplink.
     pub bridged: BTreeSet<u32>,
-    /// Addresses that several ports have as a pair.
+    /// Addresses that several ports share as an address pair.
     pub shared: BTreeSet<Ipv4Addr>,
 }
 
@@ -76,7 +76,7 @@ pub fn range(text: &str) -> IpRange {
     text.parse().expect(text)
 }
 
-/// Of the servers' own interface.
+/// An uplink with this range on the servers' own interface.
 pub fn uplink(text: &str) -> Uplink {
     Uplink { range: range(text), gateway: None, interface: None, vlan: None, reaches_servers: false }
 }
@@ -85,7 +85,7 @@ pub fn group(number: u8) -> ResourceId {
     ResourceId::from_u128(0xa000 + u128::from(number))
 }
 
-/// Everything from everywhere.
+/// Rules that allow all traffic from any source.
 pub fn open() -> Vec<Rule> {
     ["0.0.0.0/0", "::/0"]
         .map(|text| Rule { protocol: Protocol::Any, from: Source::Range(range(text)) })
@@ -110,7 +110,7 @@ impl Port {
         ResourceId::from_u128(self.name.bytes().fold(0, |id, byte| id << 8 | u128::from(byte)))
     }
 
-    /// Names in one test differ in their last three letters.
+    /// The port's MAC. It uses the name's last three letters, which must be unique within a test.
     pub fn mac(&self) -> [u8; 6] {
         let [.., a, b, c] = self.id().0.as_u128().to_be_bytes();
         [2, 0, 0, a, b, c]
@@ -140,7 +140,7 @@ impl Network {
 }
 
 impl Tenants {
-    /// These ports in network 101, behind router 1.
+    /// Puts these ports in network 101, behind router 1.
     pub fn in_one_network(ports: Vec<Port>) -> Self {
         let networks = vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")];
         Self { networks, ports, ..Self::default() }
@@ -158,7 +158,7 @@ impl Tenants {
         self.ports.iter_mut().find(|port| port.name == name).expect(name)
     }
 
-    /// IPv4, then IPv6.
+    /// The named port's IPv4 and IPv6 addresses.
     pub fn addresses(&self, name: &str) -> [String; 2] {
         let port = self.port(name);
         [true, false].map(|is_ipv4| self.network(port).address(is_ipv4, port.number).to_string())
@@ -171,7 +171,7 @@ impl Tenants {
         families.map(|is_ipv4| network.address(is_ipv4, port.number)).collect()
     }
 
-    /// Of the node at that place, whose servers have these addresses.
+    /// The desired state of the node with index `node`. `servers` are the addresses of all nodes.
     pub fn order(&self, node: usize, servers: &[IpAddr]) -> NodeNetwork {
         let is_entrance = self.forwarded.as_ref().is_some_and(|(entrance, _)| *entrance == node);
         let is_here = |router: u32| {
@@ -207,7 +207,7 @@ impl Tenants {
         self.floating.iter().map(|(_, floating)| floating).chain(forwarded).map(|floating| floating.address)
     }
 
-    /// Where ports are forwarded, seen from a node.
+    /// The entrance that forwards ports, unless there is none or it is `node` itself.
     fn entrance(&self, node: usize, servers: &[IpAddr]) -> Option<Entrance> {
         let (entrance, floating) = self.forwarded.as_ref().filter(|(entrance, _)| *entrance != node)?;
         let forwards = floating.iter().flat_map(Floating::forwards);

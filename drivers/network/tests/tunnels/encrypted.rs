@@ -10,7 +10,7 @@ use crate::{
     traffic::{apply, apply_order, capture, delivers, has_secret, order, report, tenants, transfer},
 };
 
-/// Whether the switch sees what the guests exchange, once they can.
+/// Whether the guests' traffic is readable at the switch, once they are connected.
 fn is_readable(lab: &Lab, a: &Guest, b: &Guest) -> bool {
     let works = || delivers(a, b, "10.0.0.12") && delivers(b, a, "10.0.0.11");
     has_secret(&capture(&lab.switch(), || until("the guests reach each other", works)))

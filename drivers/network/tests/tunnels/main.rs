@@ -63,7 +63,7 @@ impl<'a> End<'a> {
         tunnels
     }
 
-    /// Becomes the host 10.9.0.9, which may be on any server.
+    /// Makes this end the host 10.9.0.9, which may be on any server, and returns its socket.
     fn listen(&self) -> UdpSocket {
         for words in
             [format!("link set dev {LINK} address {}", mac(8)), format!("address add 10.9.0.9/24 dev {LINK}")]
@@ -73,7 +73,7 @@ impl<'a> End<'a> {
         self.in_router(|_| UdpSocket::bind("10.9.0.9:7").expect("the address is here"))
     }
 
-    /// Sends frames for that host to a server, or to none.
+    /// Forwards frames for the host 10.9.0.9 to a server, or to none.
     fn forward(&self, to: Option<usize>) -> Destinations {
         let to = to.map(|node| (Remote { link: LINK.into(), mac: mac(8) }, self.lab.nodes[node].address));
         self.set_destinations(to.into_iter().collect())
@@ -99,7 +99,7 @@ impl<'a> End<'a> {
         self.in_router(|layer| layer.remove(&[LINK.into()]).expect("the link is removed"));
     }
 
-    /// Sends one datagram to that host; says which of the listeners get it.
+    /// Sends one datagram to the host 10.9.0.9, and returns which listeners receive it.
     fn reaches<const N: usize>(&self, listeners: [&UdpSocket; N]) -> [bool; N] {
         self.in_router(|_| {
             UdpSocket::bind("0.0.0.0:0").and_then(|it| it.send_to(b"x", "10.9.0.9:7")).expect("sent")

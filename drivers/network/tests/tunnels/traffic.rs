@@ -16,7 +16,7 @@ use crate::lab::{
     tenants::{Port, Tenants},
 };
 
-/// What guests send, and a capture is searched for.
+/// The payload that guests send, and that captures are searched for.
 pub const SECRET: &[u8] = b"the mayor's tax return";
 const QUIET: Duration = Duration::from_millis(500);
 
@@ -26,7 +26,7 @@ pub fn tenants(nodes: &[usize]) -> Tenants {
     Tenants::in_one_network(ports.map(|((name, node), number)| Port::new(name, *node, 101, number)).collect())
 }
 
-/// What a node would report; none before its first desired state.
+/// A node's tunnel report; `None` before its first desired state.
 pub fn report(lab: &Lab, node: usize) -> Option<NodeTunnels> {
     lab.nodes[node].run(|networks| async move { networks.tunnels().await }).expect("the driver runs").report
 }
@@ -39,7 +39,7 @@ pub fn order(lab: &Lab, node: usize, tenants: &Tenants, encryption: TunnelEncryp
     NodeNetwork { encryption, keys: keys.collect(), ..tenants.order(node, &servers) }
 }
 
-/// Returns the repairs, or the error.
+/// Applies a node's desired state, and returns the repairs or the error.
 pub fn apply_order(lab: &Lab, node: usize, order: NodeNetwork) -> Result<String, String> {
     let done = lab.nodes[node].run(move |networks| async move { networks.apply(&order).await });
     let repairs = done.map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! The router beside HAProxy, and its memory.
+//! Benchmarks the router against HAProxy, and measures its memory.
 //!
 //! ```text
 //!   wrk ──TLS, HTTP/1.1──▶ router or HAProxy, each on all cores ──▶ a second HAProxy that answers with 1 KiB
@@ -61,7 +61,7 @@ fn main() -> Result<()> {
     result
 }
 
-/// A network of its own, with the name `bench`.
+/// Moves the benchmark into its own network namespace, named `bench`.
 fn isolate() -> Result<()> {
     #[allow(unsafe_code, reason = "rustix has no safe unshare")]
     // SAFETY: only unsharing the table of file descriptors is unsafe.
@@ -117,7 +117,7 @@ async fn measure(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Each route has its own pool, backend and certificate.
+/// Builds a configuration in which each route has its own pool, backend and certificate.
 fn routing() -> Result<Routing> {
     let mut routing = Routing { https: Some(ROUTER.parse()?), ..Routing::default() };
     for number in 0..ROUTES {
@@ -149,7 +149,7 @@ fn proxy_section(dir: &Path) -> String {
     )
 }
 
-/// `section` continues the line that binds the address.
+/// Starts HAProxy. `section` continues the configuration line that binds the address.
 async fn start_haproxy(dir: &Path, name: &str, address: &str, section: &str) -> Result<Pid> {
     let [config, pid, log] = ["cfg", "pid", "log"].map(|extension| dir.join(name).with_extension(extension));
     let threads = if address == UPSTREAM { "nbthread 1\n" } else { "" };
@@ -222,7 +222,7 @@ fn connector(root: &str, alpn: &str) -> Result<TlsConnector> {
     Ok(Arc::new(config).into())
 }
 
-/// It has served one request, and stays open while the result lives.
+/// Opens a connection and sends one request. The connection stays open until the result is dropped.
 async fn idle_connection(connector: &TlsConnector) -> Result<Box<dyn Send>> {
     let stream = TcpStream::connect(ROUTER).await?;
     stream.set_nodelay(true)?;

@@ -83,7 +83,7 @@ impl Account {
         Ok(Self { inner, credentials: serde_json::to_string(&credentials)? })
     }
 
-    /// The account of stored [`Self::credentials`]. They name the URL at which they were created, and that one is used.
+    /// Restores an account from stored [`Self::credentials`], using the directory URL that they contain.
     pub async fn restore(directory: &Directory, credentials: &str) -> io::Result<Self> {
         let parsed = serde_json::from_str(credentials)
             .map_err(|_| io::Error::other("the stored credentials of the ACME account are damaged"))?;
@@ -102,7 +102,7 @@ impl Account {
         self.start(host, ChallengeType::Http01).await
     }
 
-    /// A complete order with the DNS-01 challenge. The host may be a wildcard.
+    /// Obtains a certificate with the DNS-01 challenge. The host may be a wildcard.
     pub async fn obtain_by_dns(&self, host: &str, server: &DnsUpdates) -> io::Result<Issued> {
         let record = dns::Record::locate(server, host).await?;
         let order = self.start(host, ChallengeType::Dns01).await?;
@@ -200,7 +200,7 @@ fn builder(directory: &Directory) -> io::Result<AccountBuilder> {
     Ok(instant_acme::Account::builder_with_http(Box::new(Outbound(client))))
 }
 
-/// Connects through the city's outbound proxy, if it has one.
+/// An HTTP client that connects through the city's outbound proxy, if there is one.
 struct Outbound(reqwest::Client);
 
 impl HttpClient for Outbound {

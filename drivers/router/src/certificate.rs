@@ -1,4 +1,4 @@
-//! Reads certificates and keys in the PEM forms that people have.
+//! Reads certificates and keys in the common PEM variants.
 
 use std::{io, net::IpAddr};
 

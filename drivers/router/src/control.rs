@@ -13,7 +13,7 @@
 //! | `watch` | the configuration, now and at each change | |
 //! | `takeover` | see `serve::handover` | |
 //!
-//! A message is JSON after its length in four bytes. Processes of two releases speak this during an upgrade.
+//! A message is a four-byte length followed by JSON. During an upgrade, two releases share this protocol.
 
 use std::{
     io,
@@ -49,7 +49,7 @@ pub fn is_peer_request(line: &str) -> bool {
     line.starts_with("backend ") || line.starts_with("router ")
 }
 
-/// Opens what another node requests from this node's gateway with a line that starts with `backend ` or `router `.
+/// Opens a stream for another node's gateway request, a line that starts with `backend ` or `router `.
 pub async fn open_for_peer(run: &Path, line: &str) -> io::Result<UnixStream> {
     match line.strip_prefix("backend ") {
         Some(id) => open_backend(run, id).await,

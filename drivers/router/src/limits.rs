@@ -1,4 +1,4 @@
-//! Bounds on what clients and backends can make the router hold.
+//! Limits on the connections, memory and time that clients and backends can use.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The side of `scpd`: starts, configures, probes and replaces the router's process.
+//! Runs in `scpd`: starts, configures, probes and replaces the router's process.
 
 use std::{
     fs, io,
@@ -196,7 +196,7 @@ impl Router {
         Err(io::Error::other(format!("the router's process did not start; its log is {}", log.display())))
     }
 
-    /// The status of the process in the pid file, unless it ends or is silent for that long.
+    /// Queries the status of the process in the pid file. `None` if it exits or exceeds `patience`.
     async fn probe(&self, patience: Duration) -> Option<Status> {
         let router = self.process();
         let request = || async {

@@ -27,21 +27,21 @@ pub struct Custom {
     /// Name that is unique on this machine, made of letters, digits and dashes.
     pub name: String,
     pub hostname: String,
-    /// The first of its [`crate::IDS`] user ids.
+    /// The first of the sandbox's [`crate::IDS`] user ids.
     pub first_id: u32,
     pub memory_mib: u64,
     pub vcpus: u64,
-    /// Becomes `/`, with the mounts below it, and is writable where its permissions allow. It has the directories `proc`,
-    /// `dev` and `sys/fs/cgroup`, and a mount point for each bind.
+    /// The directory that becomes `/`, with its nested mounts. It is writable where its permissions allow,
+    /// and has the directories `proc`, `dev` and `sys/fs/cgroup`, and a mount point for each bind.
     pub root: PathBuf,
     pub binds: Vec<Bind>,
-    /// The file of its network namespace.
+    /// Path of the sandbox's network namespace.
     pub network: PathBuf,
     /// A command that reaps orphans and does not end.
     pub first_process: Vec<String>,
 }
 
-/// A file or directory of the node that a sandbox can read. Of `/usr`, `local` is hidden.
+/// A file or directory of the node that a sandbox can read. A bind of `/usr` hides `/usr/local`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bind {
     pub from: PathBuf,

@@ -35,7 +35,7 @@ impl Group {
         counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
     }
 
-    /// The memory of its processes and its tmpfs, without the page cache.
+    /// The memory used by the group's processes and tmpfs, without the page cache.
     pub fn memory_bytes(&self) -> Option<u64> {
         let counters = self.read("memory.stat")?;
         let pairs = counters.lines().filter_map(|line| line.split_once(' '));

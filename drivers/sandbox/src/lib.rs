@@ -67,7 +67,7 @@ const CLIENT_LIMIT: Limit = Limit::Stall(Duration::from_secs(6 * 3600));
 pub struct Sandbox {
     /// Name that is unique on this machine, made of letters, digits and dashes.
     pub name: String,
-    /// The first of its [`IDS`] user ids.
+    /// The first of the sandbox's [`IDS`] user ids.
     pub first_id: u32,
     pub memory_mib: u64,
     pub vcpus: u64,
@@ -114,12 +114,12 @@ impl Sandboxes {
         command
     }
 
-    /// The first process, if the sandbox is there.
+    /// The sandbox's first process, if the sandbox exists.
     pub fn find(&self, name: &str) -> Option<Pid> {
         process::find(&self.dir(name).join("pid"))
     }
 
-    /// How many of its processes the kernel has killed for lack of memory, if the sandbox is there.
+    /// The number of out-of-memory kills in the sandbox, if it exists.
     pub fn oom_kills(&self, name: &str) -> Option<u64> {
         Group::of(self.find(name)?).ok()?.oom_kills()
     }

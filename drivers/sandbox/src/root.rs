@@ -32,7 +32,7 @@ impl Root {
         Some(Self { tree: fs::read_link(links.join(name)).ok()? })
     }
 
-    /// The digest of the archive that it was unpacked from, into `DIGEST.root/tree`.
+    /// The digest of the root's archive, taken from its path `DIGEST.root/tree`.
     pub fn digest(&self) -> Option<&str> {
         self.tree.parent()?.file_name()?.to_str()?.strip_suffix(".root")
     }
@@ -54,7 +54,7 @@ const DIRECTORIES: [(&str, u32); 12] = [
     ("var/tmp", 0o1777),
 ];
 const LINKS: [&str; 4] = ["bin", "sbin", "lib", "lib64"];
-/// The parts of their root's `/etc` that programs need.
+/// The parts of a root's `/etc` that programs need.
 pub(crate) const PIECES: [&str; 8] = [
     "alternatives",
     "ssl/certs",
@@ -69,7 +69,7 @@ pub(crate) const PIECES: [&str; 8] = [
 const DIRECTORY_PIECES: [&str; 3] = ["alternatives", "ssl/certs", "ld.so.conf.d"];
 
 pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
-    // Sandboxes start on several threads at once.
+    // Take a lock, because sandboxes start on several threads concurrently.
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _turn = lock(&TURN);
     let root = run.join("root");

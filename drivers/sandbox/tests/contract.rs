@@ -33,7 +33,7 @@ impl Case {
         case
     }
 
-    /// What a line of shell prints inside, or why it fails.
+    /// Runs a shell command in the sandbox, and returns its output or its error.
     async fn shell(&self, line: &str) -> Result<String, String> {
         let said = self.driver.run(&self.sandbox.name, &["sh", "-c", line], &[]).await;
         said.map(|said| said.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -45,7 +45,7 @@ impl Drop for Case {
     fn drop(&mut self) {
         let mut runc = Command::new("runc");
         runc.arg("--root").arg(self.driver.run.join("runc"));
-        // The test may have removed it.
+        // Ignore the error: the test may already have removed the sandbox.
         let _ = runc.args(["delete", "--force", &self.sandbox.name]).output();
     }
 }
@@ -74,7 +74,7 @@ async fn a_program_in_a_sandbox_has_no_privileges_and_sees_nothing_of_its_node()
 #[tokio::test]
 async fn memory_processor_and_processes_of_a_sandbox_are_limited() {
     let case = Case::start("limits", |_| Root::of_node()).await;
-    // As either version of control groups calls them.
+    // The limits, under their names in both cgroup versions.
     let limits = [
         ("memory.max memory/memory.limit_in_bytes", "67108864"),
         ("cpu.max cpu/cpu.cfs_quota_us", "100000"),

@@ -15,7 +15,7 @@ fn shell(mut command: Command, line: &str) -> String {
     String::from_utf8_lossy(&command.args(["-c", line]).output().expect("sh runs").stdout).trim().into()
 }
 
-/// The share of its run time in which a busy process has the CPU that it shares with 40 busy sandbox-class processes.
+/// The percentage of one CPU that a busy process gets beside 40 busy processes with a sandbox's priority.
 fn cpu_percent_beside_tenants() -> u64 {
     let cpu = rustix::thread::sched_getcpu().to_string();
     let start = |_| {

@@ -38,7 +38,7 @@ impl<'a> Record<'a> {
         )))
     }
 
-    /// Returns when the zone's servers have the record. It replaces any that an interrupted order has left.
+    /// Writes the record, replacing any of an interrupted order, and waits until the zone's servers have it.
     pub(super) async fn publish(&self, value: &str) -> io::Result<()> {
         let name = &self.name;
         self.update(&format!("update delete {name} TXT\nupdate add {name} 60 TXT \"{value}\"")).await?;

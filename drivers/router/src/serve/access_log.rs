@@ -65,7 +65,7 @@ impl AccessLog {
         }
     }
 
-    /// Returns `None` if there was nothing to write.
+    /// Writes the buffered lines. Returns `None` if there were none.
     pub async fn flush(&self) -> Option<io::Result<()>> {
         let Buffered { by_owner, bytes } = std::mem::take(&mut *lock(&self.buffered));
         if bytes == 0 {

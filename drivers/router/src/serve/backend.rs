@@ -26,7 +26,7 @@ pub(super) struct Backend {
     pub address: SocketAddr,
     place: NodeAddress,
     namespace: String,
-    /// `None` if the backend is on this node.
+    /// The tunnel to the backend's node; `None` if the backend is on this node.
     peer: Option<Arc<Peer>>,
     active: AtomicUsize,
     pub condition: Mutex<Condition>,

@@ -47,7 +47,7 @@ pub(super) struct Predecessor(UnixStream);
 
 impl Predecessor {
     pub async fn retire(mut self) {
-        // The predecessor may have exited, which is just as good.
+        // Ignore the error: the predecessor may already have exited.
         let _ = self.0.write_u8(0).await;
     }
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::control::{self, TUNNEL};
 
-/// Replaces the previous process's socket in one step.
+/// Binds `router.sock`, atomically replacing the previous process's socket.
 pub(super) fn bind(run: &Path) -> io::Result<UnixListener> {
     let temporary = run.join("router.new");
     let _ = fs::remove_file(&temporary);

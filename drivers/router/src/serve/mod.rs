@@ -67,7 +67,7 @@ struct Server {
     log: AccessLog,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
-    /// A newer process has taken over.
+    /// Cancelled when a newer process has taken over.
     retired: CancellationToken,
     /// The connections that a retired process waits for.
     connections: TaskTracker,

@@ -54,7 +54,7 @@ pub(super) struct Route {
     pub pool: Option<Arc<Pool>>,
     pub allows_http: bool,
     pub owner: ResourceId,
-    /// `None` if the route is public.
+    /// The route's access rule; `None` if it is public.
     pub access: Option<Arc<Access>>,
 }
 

@@ -157,7 +157,7 @@ impl Dialer {
     }
 }
 
-/// Returns when the peer is dead.
+/// Pings the peer, and returns when it is dead.
 async fn ping(mut pings: PingPong, is_unreachable: &AtomicBool) {
     loop {
         sleep(PING_INTERVAL).await;

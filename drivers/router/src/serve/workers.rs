@@ -19,7 +19,7 @@ struct Threads {
 }
 
 impl Workers {
-    /// The calling thread is the first worker.
+    /// Creates the pool, with the calling thread as its first worker.
     pub fn new() -> Self {
         let count_max = thread::available_parallelism().map_or(1, usize::from);
         Self(Mutex::new(Threads { runtimes: vec![Handle::current()], count_max }))

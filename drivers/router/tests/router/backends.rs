@@ -278,7 +278,7 @@ async fn a_dead_server_delays_requests_briefly_and_is_used_again_when_it_returns
     rig.apply_to_both(&routing([rig.near.backend("near"), rig.far.backend("far")])).await;
     until("both are used", async || backends_of_some_requests().await.len() == 2).await;
     silence_far_node();
-    // Some get an idle connection to the dead server, some try to open one.
+    // Some requests get an idle connection to the dead server, and some try to open one.
     let started = Instant::now();
     let mut requests = tokio::task::JoinSet::new();
     for _ in 0..4 {

@@ -65,7 +65,7 @@ fn uploaded_certificates_are_read_in_their_usual_forms_and_mistakes_are_explaine
     }
 }
 
-/// Its DNS server resolves every name to 127.0.0.1.
+/// Starts the ACME test server pebble, with a DNS server that resolves every name to 127.0.0.1.
 async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
     let run = issue(dir, "IP:127.0.0.1");
     let config = serde_json::json!({ "pebble": {

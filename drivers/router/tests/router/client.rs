@@ -39,7 +39,7 @@ impl Reply {
         self.headers.get(name).map_or("", |it| it.to_str().unwrap())
     }
 
-    /// Of a successful request.
+    /// Asserts that the request succeeded, and returns the name of the backend that answered.
     pub fn backend(&self) -> String {
         assert_eq!(self.status, 200, "{}", self.text);
         self.header("backend").to_owned()
@@ -52,7 +52,7 @@ pub async fn tcp(address: &str) -> TcpStream {
     stream
 }
 
-/// Trusts only `root`.
+/// Starts TLS on the stream, trusting only the CA `root`.
 pub async fn secure<S: Stream>(stream: S, host: &str, root: &str, alpn: &str) -> io::Result<TlsStream<S>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(root.as_bytes()).unwrap()).unwrap();
@@ -89,7 +89,7 @@ impl Client {
         Self::Http2(sender)
     }
 
-    /// For [`HOST`], unless the request names another.
+    /// Sends a request, to [`HOST`] unless it names another host.
     pub async fn start(&mut self, mut request: Request<Body>) -> hyper::Result<Response<Incoming>> {
         match self {
             Self::Http1(sender) => {
@@ -127,7 +127,7 @@ pub async fn post(path: &str, body: &str) -> Reply {
     Client::plain().await.send(request("POST", path), full(body.to_owned())).await
 }
 
-/// What arrives until the connection is closed or reset.
+/// Reads until the connection is closed or reset.
 pub async fn rest(mut stream: impl Stream) -> String {
     let mut bytes = Vec::new();
     let _ = soon(stream.read_to_end(&mut bytes)).await;

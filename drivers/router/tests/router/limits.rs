@@ -157,7 +157,7 @@ async fn a_slow_client_occupies_no_backend() {
     let rig = Rig::new();
     let origin = Origin::start("a");
     rig.apply(&routing([rig.near.backend("a")])).await;
-    // Far more than the buffers of a unix socket hold.
+    // The body is far larger than the buffers of a Unix socket.
     let body: String = (0..450_000).map(|number| format!("{number} ")).collect();
     let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
     let head =

@@ -90,7 +90,7 @@ pub struct Origin {
 
 pub struct State {
     name: &'static str,
-    /// Method and path.
+    /// The method and path of each request received.
     requests: Mutex<Vec<String>>,
     pub connections: AtomicUsize,
     pub is_sick: AtomicBool,
@@ -128,7 +128,7 @@ impl Origin {
                     };
                     let (served, login) = (AtomicUsize::new(0), std::sync::OnceLock::new());
                     let service = service_fn(|mut it: Request<Incoming>| {
-                        // As a Windows server does, it remembers who has logged in on the connection.
+                        // Remember who has logged in on the connection, as a Windows server does.
                         it.headers().get("authorization").map(|value| login.get_or_init(|| value.clone()));
                         it.headers_mut().extend(login.get().map(|value| (LOGIN, value.clone())));
                         respond(state.clone(), it, served.fetch_add(1, SeqCst))

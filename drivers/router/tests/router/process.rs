@@ -68,7 +68,7 @@ async fn a_taken_port_is_reported_and_bound_when_it_is_free() {
     drop(other);
     until("it listens", async || rig.near.router.apply(&routing).await.is_ok()).await;
 
-    // The same port on all addresses, and a floating IP that is elsewhere.
+    // Listen at the same port on all addresses, and at a floating IP that is not local yet.
     (routing.http, routing.https) = ("0.0.0.0:8080".parse().ok(), "192.0.2.1:443".parse().ok());
     rig.apply(&routing).await;
     client.get("/").await.backend();

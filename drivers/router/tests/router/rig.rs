@@ -36,7 +36,7 @@ pub const DEADLINE: Duration = Duration::from_secs(30);
 
 pub struct Rig {
     pub dir: TempDir,
-    /// Clients use this one.
+    /// The node to which clients connect.
     pub near: Node,
     pub far: Node,
 }
@@ -122,7 +122,7 @@ impl Rig {
         self.near.apply(routing).await;
     }
 
-    /// The far node gets the pools only, since both share one network here.
+    /// Configures both nodes. The far one gets only the pools, because both share one network here.
     pub async fn apply_to_both(&self, routing: &Routing) {
         self.far.apply(&Routing { pools: routing.pools.clone(), ..Routing::default() }).await;
         self.near.apply(routing).await;
@@ -140,7 +140,7 @@ impl Node {
         self.try_apply(routing).await.unwrap();
     }
 
-    /// Repeats the call after a time-out: a loaded machine may miss a probe.
+    /// Applies the configuration, and retries after a timeout: a loaded machine may miss a probe.
     pub async fn try_apply(&self, routing: &Routing) -> std::io::Result<()> {
         let answered = async {
             loop {
@@ -166,7 +166,7 @@ impl Node {
         self.router.stats().await.unwrap().pools.remove(POOL).unwrap()
     }
 
-    /// Does what the gateway's process does with the router's requests.
+    /// Starts a stand-in for the gateway process, which handles the router's requests.
     pub async fn start_gateway(&self) {
         let listener = TcpListener::bind(SocketAddr::new(self.place.address, GATE_PORT)).await.unwrap();
         let serve = async |config: Config, stream| {
@@ -221,7 +221,7 @@ pub fn route(host: &str, path: &str, pool: &str) -> HttpRoute {
     HttpRoute { host: host.into(), path: path.into(), pool: pool.into(), allows_http: true, owner: OWNER }
 }
 
-/// [`HOST`] leads to these backends, over HTTP and HTTPS.
+/// A configuration that routes [`HOST`] to these backends, over HTTP and HTTPS.
 pub fn routing(backends: impl Into<Vec<Backend>>) -> Routing {
     Routing {
         http: Some(HTTP.parse().unwrap()),

@@ -25,7 +25,7 @@ const WIKI: &str = "wiki.example.org";
 const PAYROLL: &str = "payroll.example.org";
 const PASSWORD: &str = "user=jo%C3%A3o&password=a+b%26c";
 
-/// The flag disables the only account.
+/// Starts a stand-in for `scpd`. Setting the returned flag disables its only account.
 fn start_scpd(rig: &Rig) -> Arc<AtomicBool> {
     let listener = scp_router::staff::listen(&rig.near.config.run).unwrap();
     let has_left = Arc::<AtomicBool>::default();
@@ -82,7 +82,7 @@ fn sites(rig: &Rig) -> Routing {
 
 #[derive(Default)]
 struct Browser {
-    /// By host and name.
+    /// Cookie values, keyed by host and name.
     cookies: BTreeMap<(String, String), String>,
     history: Vec<Uri>,
 }
@@ -216,7 +216,7 @@ async fn only_a_trusted_proxy_states_the_address_that_a_network_rule_checks() {
     })
     .await;
 
-    // As a router of release 0.3 reads the configuration.
+    // Drop the access rules, as a router of release 0.3 does when it reads the configuration.
     routing.restricted.clear();
     rig.apply(&routing).await;
     assert_eq!(send(HTTP, "10.1.2.3").await.status, 503);

@@ -174,7 +174,7 @@ async fn bodies_and_websockets_stream_to_local_and_remote_backends() {
         rig.apply_to_both(&routing).await;
         let root = &routing.certificates[0].chain;
         for mut client in [Client::https(root).await, Client::http2(root).await] {
-            // Each piece returns before the next is sent.
+            // Each piece of the body is echoed before the next is sent.
             let (sender, body) = piped();
             let mut echo = client.start(request("POST", "/echo").body(body).unwrap()).await.unwrap();
             for piece in ["one", "two"] {
@@ -218,7 +218,7 @@ async fn a_connection_survives_pauses_at_any_point() {
     let rig = Rig::new();
     let origin = Origin::start("a");
     rig.apply(&routing([rig.near.backend("a")])).await;
-    // Longer than the time after which the router parks a quiet connection.
+    // The pause is longer than the time after which the router parks an idle connection.
     let pause = || tokio::time::sleep(std::time::Duration::from_millis(350));
     let mut stream = tcp(HTTP).await;
     let head = format!("HTTP/1.1\r\nHost: {HOST}\r\n");
@@ -250,7 +250,7 @@ async fn a_slow_reader_gets_the_end_of_a_response_that_the_backend_has_finished(
     let rig = Rig::new();
     let _origin = Origin::start("a");
     rig.apply(&routing([rig.near.backend("a")])).await;
-    // Around the size of the socket's buffer, so that some responses end in the router's own buffer.
+    // The lengths are near the socket buffer's size, so that some responses end in the router's own buffer.
     let fetch = async |length: usize| {
         let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
         let head = format!("POST /collect HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {length}\r\n\r\n");

@@ -45,7 +45,7 @@ struct Charge {
 }
 
 impl Usage {
-    /// One frame always fits, so that every body makes progress.
+    /// Whether another frame may be buffered. The first always fits, so that every body makes progress.
     pub fn has_space(&self) -> bool {
         let bytes = self.bytes.load(Relaxed);
         bytes == 0 || (bytes < BODY_BYTES_MAX && TOTAL_BYTES.load(Relaxed) < TOTAL_BYTES_MAX)
@@ -71,7 +71,7 @@ impl Drop for Charge {
 
 /// The rest of a response, which a task reads as fast as the backend sends it.
 pub(super) struct ReadAhead {
-    /// Bounded by [`Usage::has_space`]. `None` ends a complete body.
+    /// The buffered pieces, bounded by [`Usage::has_space`]. `None` ends a complete body.
     pieces: mpsc::UnboundedReceiver<Option<Piece>>,
     _task: AbortOnDropHandle<()>,
 }

@@ -127,7 +127,7 @@ async fn serve_http1(client: Arc<Client>, stream: Box<dyn Stream>) {
     }
 }
 
-/// Returns the stream when no request is in progress, unless the connection has ended.
+/// Serves requests until the connection is idle, and returns its stream; `None` if it has ended.
 async fn serve_until_quiet(client: &Arc<Client>, wire: Wire) -> Option<Wire> {
     let mut connection = http1::Builder::new()
         .header_read_timeout(None)

@@ -26,7 +26,7 @@ use crate::serve::{backend::Lease, tcp::Opened};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
-/// `others` is the number of the connection's requests and bodies that were in progress when this request arrived.
+/// Answers a request. `others` counts the connection's requests and bodies in progress at its arrival.
 pub(super) async fn answer(busy: Busy, request: Request<Incoming>, others: usize) -> Response<ResponseBody> {
     let (client, is_http1) = (&busy.0, request.version() < Version::HTTP_2);
     let is_head = request.method() == Method::HEAD;

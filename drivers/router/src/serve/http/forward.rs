@@ -35,7 +35,7 @@ pub(super) struct Forward<'a> {
     client: &'a Arc<Client>,
     host: &'a str,
     head: Parts,
-    /// `None` once a backend may have read from the body.
+    /// The request's body; `None` once a backend may have read from it.
     body: Option<RequestBody>,
     upload: Option<Arc<Upload>>,
     /// The request may be sent twice.
@@ -174,7 +174,7 @@ impl<'a> Forward<'a> {
             }
         }
         let server = &self.client.server;
-        // Boxed: it is large, and most requests do not need it.
+        // Box this future, because it is large and most requests do not need it.
         let connect = Box::pin(async {
             let stream = backend.connect(&server.sockets, choice.connect_timeout).await?;
             upstream::handshake(server, backend, stream, pool.has_inner_tls, self.is_websocket).await

@@ -1,4 +1,4 @@
-//! HTTP and HTTPS.
+//! The reverse proxy for HTTP and HTTPS.
 //!
 //! ```text
 //!  connection ─▶ exchange (route, admit, log) ─▶ forward (choose, retry) ─▶ upstream (connections to a backend)
@@ -54,9 +54,9 @@ struct Client {
     ip: IpAddr,
     /// The client's address as text.
     address: HeaderValue,
-    /// See [`Origin`].
+    /// The application that is calling itself, if any: see [`Origin`].
     app: Option<ResourceId>,
-    /// Set if the client speaks HTTP/2.
+    /// The connection's entry among the recently used ones. Set if the client speaks HTTP/2.
     recent: OnceLock<recent::Entry>,
     /// The number of [`Busy`] guards.
     busy: AtomicUsize,
@@ -69,7 +69,7 @@ struct Client {
     _counted: TaskTrackerToken,
 }
 
-/// Held by a request until its body and its response have ended.
+/// A guard that a request holds until its body and its response have ended.
 struct Busy(Arc<Client>);
 
 impl Busy {

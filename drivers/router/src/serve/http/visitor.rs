@@ -11,9 +11,9 @@ use super::{
 };
 
 pub(super) struct Visitor {
-    /// `None` if an application calls its own host, or a trusted proxy has stated no valid address.
+    /// The sender's address; `None` if an application calls its own host, or a trusted proxy stated no valid one.
     pub address: Option<IpAddr>,
-    /// `address`, or else that of the connection.
+    /// `address` as a header value, or else the connection's source address.
     pub text: HeaderValue,
     pub scheme: Scheme,
     pub hop: Hop,

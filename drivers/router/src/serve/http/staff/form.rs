@@ -28,11 +28,11 @@ const HEADERS: [(&str, &str); 3] = [
 /// Why the form is shown again.
 pub(super) enum Notice {
     Refused(Refusal),
-    /// The named user is not a member.
+    /// The named user is in none of the site's groups.
     NoMember(String),
 }
 
-/// `query` is percent-encoded.
+/// Renders the login form. `query` is percent-encoded.
 pub(super) fn login(site: &str, query: &str, methods: &Methods, notice: Option<Notice>) -> Response<Content> {
     let mut html = format!("<p><strong>{}</strong> is for staff only.</p>\n", escape(site));
     let notice = notice.map(describe);

@@ -99,7 +99,7 @@ impl<'a> Attempt<'a> {
 
     async fn submit(&self, body: Incoming) -> Answer {
         let Visit { client, visitor, .. } = self.visit;
-        // Otherwise another site could log the browser in to an account of its own.
+        // Reject cross-origin posts, or another site could log the browser in to its own account.
         if self.visit.is_cross_origin() {
             return Err(Failure::CrossOrigin);
         }

@@ -20,7 +20,7 @@ use crate::staff;
 /// less than five minutes.
 const VERIFIED_FOR: Duration = Duration::from_secs(200);
 const CACHED_MAX: usize = 10_000;
-/// Concurrent requests to `scpd`, of each of the two kinds.
+/// Maximum number of concurrent requests to `scpd`, for logins and for session checks each.
 const REQUESTS_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -416,7 +416,7 @@ impl ReportKey {
 #[derive(Debug, Clone)]
 pub(crate) struct VmMemory {
     pub(crate) epoch: Epoch,
-    /// Crashes and failed starts since it last ran for [`STABLE_MS`].
+    /// Number of crashes and failed starts since the VM last ran for [`STABLE_MS`].
     pub(crate) failures: u32,
     /// Whether the currently observed exit is already counted in `failures`.
     end_counted: bool,

@@ -25,12 +25,12 @@ use town::{NodeShape, Town, VmShape};
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const ZONES: [&str; 4] = ["a", "a", "b", "c"];
 const VMS: [&str; 6] = ["v1", "v2", "v3", "v4", "v5", "v6"];
-/// Two groups of two, and two VMs that are alone.
+/// Anti-affinity group of each VM: two groups of two, and two VMs without a group.
 const GROUPS: [Option<&str>; 6] = [Some("g"), Some("g"), Some("h"), Some("h"), None, None];
 
-/// Milliseconds between two looks of everybody.
+/// Interval between planning rounds, in milliseconds.
 const TICK_MS: u64 = 500;
-/// What the scheduler calls silent, in milliseconds.
+/// Time without a heartbeat after which a node is suspected, in milliseconds.
 const SILENCE_MS: u64 = 1_000;
 
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ enum Happening {
     Create(usize),
     Delete(usize),
     Crash(usize),
-    /// One node at most is away at a time; its guests go on, or end with its power.
+    /// Disconnects a node, at most one at a time. Its guests keep running unless it loses power.
     Lose {
         node: usize,
         power: bool,
@@ -147,7 +147,7 @@ impl City {
         self.town.propose(Actor::Leader(self.leader()), command)
     }
 
-    /// Everybody who is there looks once.
+    /// Advances the time, and lets every connected node plan once.
     fn tick(&mut self, ms: u64) {
         self.town.pass_ms(ms);
         let now = self.town.now;
@@ -204,7 +204,7 @@ impl City {
         )
     }
 
-    /// Everybody is back, and time passes: slowly at first, then as long as the longest pause takes.
+    /// Reconnects all nodes and advances the time: in small steps first, then past the longest backoff.
     fn calm_down(&mut self) {
         self.away = None;
         (0..NODES.len()).for_each(|at| self.uncordon(at));

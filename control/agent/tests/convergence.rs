@@ -32,7 +32,7 @@ const POLICIES: [RestartPolicy; 4] =
 enum Step {
     Create(usize),
     Bind(usize),
-    /// Its node is declared down, evacuated, and up again.
+    /// The VM's node is declared down, evacuated, and declared up again.
     Evacuate(usize),
     Power(usize, Power),
     Reboot(usize),
@@ -41,11 +41,11 @@ enum Step {
     LoseInstance(usize),
     LoseImage,
     PowerCut,
-    /// The process restarts: what was in progress is either done or not.
+    /// The process restarts. `done` selects whether the ops in progress took effect.
     Restart {
         done: bool,
     },
-    /// The copy of the state stops following, and with it the standing.
+    /// The node's copy of the state stops receiving updates, so the agent counts as behind.
     FallBehind,
     Observe,
     Plan {
@@ -62,7 +62,7 @@ enum Step {
 enum Outcome {
     Done,
     Failed(FailureClass),
-    /// Done, but the answer is an error.
+    /// The op takes effect, but returns an error.
     DoneAndFailed,
 }
 
@@ -105,8 +105,8 @@ struct Life {
     under_way: Vec<Op>,
     /// The copy of the state that the agent sees while it is behind.
     behind: Option<State>,
-    /// When each eviction was first there for the agent, by VM: it may forget that on a restart, which
-    /// makes it only more careful.
+    /// When the agent first saw each VM's eviction. The agent may forget this on a restart, which only makes
+    /// it more careful.
     evicted_since: BTreeMap<VmId, Timestamp>,
 }
 
@@ -114,7 +114,7 @@ fn orphan() -> Orphan {
     Orphan { name: "win95".into(), detail: "somebody's own".into() }
 }
 
-/// An instance of ours of which the state knows nothing.
+/// An instance that has the platform's mark but is unknown to the state.
 fn stranger() -> Instance {
     let fact = VmFact::new(VmId::from_u128(666), Epoch(2), 1, RunState::Running);
     Instance { fact, image: None, starts: 1 }
@@ -175,7 +175,7 @@ impl Life {
         }
     }
 
-    /// VMs that are gone come back under new ids; those never created have an id that nobody has.
+    /// The VM's current id, which changes when it is recreated; an unused id if it was never created.
     fn id(&self, at: usize) -> VmId {
         self.town.find_vm(VMS[at]).unwrap_or_default()
     }
@@ -188,7 +188,7 @@ impl Life {
         self.bind(at);
     }
 
-    /// To this node if that may be, to the other one otherwise.
+    /// Binds the VM to the node under test if that is allowed, and otherwise to `n2`.
     fn bind(&mut self, at: usize) {
         let Some(vm) = self.town.state.compute.vms.get(&self.id(at)) else { return };
         let (vm, basis) = (vm.id, vm.generation);
@@ -214,7 +214,7 @@ impl Life {
     }
 
     fn lead(&mut self, command: Command) {
-        // Most of a random history is refused, which is as good a history as another.
+        // Ignore rejections: most random commands are refused, and such a history is valid too.
         let leader = self.town.state.nodes_up().next().expect("never both are down").id;
         let _ = self.town.propose(Actor::Leader(leader), command);
     }
@@ -253,7 +253,7 @@ impl Life {
         plan
     }
 
-    /// What no op may do, whatever happened before.
+    /// Asserts the safety rules that every op must obey.
     fn check(&self, op: &Op, state: &State, standing: Standing) {
         let same = |other: &&Op| other.subject() == op.subject();
         assert!(!self.under_way.iter().any(|other| same(&other)), "two ops at once on one subject: {op:?}");
@@ -292,7 +292,7 @@ impl Life {
         }
     }
 
-    /// What counts as stopped does not run, whatever the driver last said.
+    /// Asserts that a VM reported as stopped is not running on the server.
     fn check_told(&self, report: &Report) {
         if let Report::Vm { vm, epoch, phase: VmPhase::Stopped, .. } = report
             && let Some(instance) = self.server.vms.get(vm).filter(|instance| instance.fact.epoch == *epoch)
@@ -301,8 +301,8 @@ impl Life {
         }
     }
 
-    /// Nothing is begun while something that was evicted is still here, unless it could not be removed
-    /// for long.
+    /// Asserts that nothing starts while an evicted VM is still on the node, unless its removal has been
+    /// failing for long.
     fn check_evictions(&self, state: &State) {
         for eviction in state.evictions_on(self.me) {
             let Some(vm) = eviction.vm() else { continue };
@@ -330,7 +330,7 @@ impl Life {
         self.agent.finished(&op, result, self.town.now);
     }
 
-    /// Nothing fails any more, for a simulated hour.
+    /// Runs for a simulated hour without any fault.
     fn heal(&mut self) {
         self.behind = None;
         let end = self.town.now.plus_ms(3_600_000);
@@ -398,7 +398,7 @@ proptest! {
         life.check_converged();
     }
 
-    /// The same history with an agent that forgets everything after each step ends the same.
+    /// An agent that loses its memory after each step must reach the same final state.
     #[test]
     fn forgetting_everything_all_the_time_changes_nothing_in_the_end(
         steps in prop::collection::vec(a_step(), 1..40),

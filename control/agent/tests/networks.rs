@@ -23,7 +23,7 @@ use town::Town;
 const WEB: VmId = VmId::from_u128(1);
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// `web` runs on `n1`, and an address forwards a port to it.
+/// A city in which `web` runs on `n1`, and a floating IP forwards a port to it.
 fn town() -> Town {
     let mut town = Town::of(&NODES, 1);
     town.image("cirros", "n1");
@@ -61,12 +61,12 @@ fn routers(town: &Town) -> Vec<(&'static str, Router)> {
     NODES.iter().filter_map(router).collect()
 }
 
-/// The only node that answers for the address.
+/// The only node that answers for the floating IP.
 fn entrance(town: &Town) -> &'static str {
     let routers = routers(town);
     let answering: Vec<_> = routers.iter().filter(|(_, router)| !router.floating.is_empty()).collect();
     let [(name, _)] = answering[..] else { panic!("{} nodes answer for the address", answering.len()) };
-    // Where the VM is, it is known how its answers get there.
+    // The VM's node must send replies through the entrance, unless it is the entrance itself.
     let (_, of_vm) = routers.iter().find(|(name, _)| *name == "n1").expect("the VM's node has its router");
     let back = of_vm.entrance.as_ref().map(|entrance| entrance.node);
     let node = &town.state.nodes[&town.node(name)];

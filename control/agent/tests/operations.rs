@@ -15,7 +15,7 @@ use town::Town;
 const OPERATION: OperationId = OperationId(COPY.0);
 const COPY: ImageId = ImageId::from_u128(1 << 64);
 
-/// n2 runs an operation.
+/// A city in which `n2` runs an operation.
 fn town() -> Town {
     let mut town = Town::of(&["n1", "n2", "n3"], 4);
     town.image("cirros", "n1");

@@ -44,7 +44,7 @@ use scp_state::State;
 use server::Server;
 use town::{Town, VmShape};
 
-/// Plans after which a story that still has something to do is in a loop.
+/// Maximum number of plans. A script that still has work after them is in a loop.
 const PLANS_MAX: usize = 30;
 
 struct Story {
@@ -53,7 +53,7 @@ struct Story {
     server: Server,
     under_way: Vec<Op>,
     behind: Option<State>,
-    /// Timestamps are told as milliseconds since the story began.
+    /// Start of the script. Timestamps are printed as milliseconds since then.
     began: Timestamp,
 }
 
@@ -145,7 +145,7 @@ impl Story {
                 self.agent.noticed(fact);
                 String::new()
             }
-            // Its driver has noted the reboot that is in progress, and the guest still runs.
+            // The driver has recorded the VM's reboot, and the guest still runs.
             "noted" => {
                 let vm = self.town.vm(subject);
                 let (id, generation, reboots) = (vm.id, vm.generation, vm.spec.reboots);
@@ -184,7 +184,7 @@ impl Story {
                 };
                 self.lead(Command::ControlVm(Box::new(ControlVm { vm: self.town.vm_id(subject), action })))
             }
-            // It gets twice the memory.
+            // Doubles the VM's memory.
             "resize" => {
                 let vm = self.town.vm(subject);
                 let resources =
@@ -322,7 +322,7 @@ impl Story {
         }
     }
 
-    /// Epochs are indices of the log and say nothing in a story; whether they are granted does.
+    /// Describes an epoch as granted or not, because its log index would mean nothing in the output.
     fn grant(&self, vm: VmId, epoch: Epoch) -> &'static str {
         let placement = self.town.state.compute.vms.get(&vm).and_then(|vm| vm.placement);
         match placement.is_some_and(|placement| placement.epoch == epoch) {

@@ -24,7 +24,7 @@ use town::Town;
 const WEB: VmId = VmId::from_u128(1);
 const DATA: ResourceId = ResourceId::from_u128(2);
 
-/// `web` runs on `n1` with its disk and another one, and beside it `other`, which has no volumes.
+/// A city in which `n1` runs `web`, with a root and a data volume, and `other`, without volumes.
 fn town() -> Town {
     let mut town = Town::of(&["n1", "n2", "n3"], 2);
     town.image("cirros", "n1");
@@ -51,7 +51,7 @@ fn guest(town: &Town, vm: VmId, epoch: Epoch, generation: u64) -> VmFact {
     VmFact { started_at: Some(town.now), ..VmFact::new(vm, epoch, generation, RunState::Running) }
 }
 
-/// Everything as the state wants it, but for `other`: its guest was last told of that generation.
+/// An observation that matches the desired state, except that the VM `other` is at the given generation.
 fn observed(town: &Town, other: u64) -> Vec<Fact> {
     let me = town.node("n1");
     let mut facts = vec![
@@ -112,7 +112,7 @@ fn a_guest_that_is_drained_shuts_down_then_goes_and_then_its_disk_is_closed() {
     assert!(matches!(remove, Op::RemoveVm { .. }) && !closes(&ops, root), "{ops:?}");
     agent.finished(remove, Ok(vec![Fact::VmGone { vm: WEB }]), town.now);
 
-    // The other guest, which has still to be told something, does not keep its disks here.
+    // A pending update of the other guest must not keep `web`'s volumes open on this node.
     let ops = plan(&mut agent, &town);
     assert!(closes(&ops, root) && closes(&ops, DATA), "{ops:?}");
 }
@@ -260,7 +260,7 @@ fn a_disk_is_told_to_be_gone_only_when_it_is_and_let_go_when_nothing_is_on_it() 
     assert_eq!(told(&mut agent, &town), Some([].into()));
 }
 
-/// Only `scpd` may be gone there: the guest would run twice.
+/// A node that is down may have lost only `scpd`, so moving the guest could make it run twice.
 #[test]
 fn a_resized_guest_is_not_taken_from_a_node_that_is_down_by_a_reboot() {
     for is_down in [false, true] {

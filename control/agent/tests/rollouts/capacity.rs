@@ -1,4 +1,4 @@
-//! How many applications of the default size fit on small servers.
+//! Tests how many applications of the default size fit on small servers.
 
 use scp_model::{
     Command, Digest, Report, ResourceId, Resources,

@@ -33,7 +33,7 @@ pub struct City {
     off: BTreeSet<NodeId>,
     /// Web instances fail on these nodes.
     pub bad: BTreeSet<NodeId>,
-    /// Every order that started a sandbox.
+    /// All ops that have started a sandbox.
     pub started: Vec<EnsureInstance>,
     /// How many steps the scheduler has taken.
     pub steps: usize,
@@ -43,7 +43,7 @@ pub struct City {
 }
 
 impl City {
-    /// Each node has 4 GiB.
+    /// Creates a city of nodes with 4 GiB of memory each.
     pub fn of(names: &[&str]) -> Self {
         let town = Town::of(names, 3);
         let agents = town.state.nodes.keys().map(|node| (*node, Agent::new(*node))).collect();
@@ -88,7 +88,7 @@ impl City {
         self.ask(Command::ChangeResource(Box::new(ChangeResource { id: SHOP, basis, spec: Spec::App(app) })));
     }
 
-    /// A new package, with these variables.
+    /// Pushes a new package with these environment variables.
     pub fn push(&mut self, env: &[(&str, &str)]) {
         let package = self.upload();
         self.change(|app| {
@@ -170,7 +170,7 @@ impl City {
         panic!("not within five minutes: {:#?}", self.town.state.apps);
     }
 
-    /// Every plan has to be accepted, because nothing happens between a plan and its commands.
+    /// Runs the city for `seconds`. Every plan must be accepted, because nothing changes before it is applied.
     pub fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.town.pass_ms(1_000);

@@ -1,4 +1,4 @@
-//! Nodes that are lost, drained, broken or in the wrong country.
+//! Tests applications on nodes that are lost, drained, broken or in a forbidden country.
 
 use scp_agent::{network::node_network, routing::routing};
 use scp_model::{

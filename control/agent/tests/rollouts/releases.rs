@@ -1,4 +1,4 @@
-//! Releases, scaling, tasks and the trash.
+//! Tests applications' releases, scaling, tasks and the trash.
 
 use scp_model::{
     Command, ResourceId, Subject,
@@ -38,7 +38,7 @@ pub fn run_task(city: &mut City, command: &str) {
     })));
 }
 
-/// Puts so many instances of a release into a state, for ever.
+/// Forces `count` web instances of a release into the state `run`, permanently.
 fn disturb(city: &City, release: u64, count: usize, run: &InstanceRun) {
     for (epoch, it) in city.status().web_of(release).take(count) {
         city.sandboxes.disturb(it.node, InstanceKey { app: SHOP, epoch }, run.clone(), 0);

@@ -81,7 +81,7 @@ impl Server {
         self.fenced(order.vm, order.epoch)?;
         let Root::Local(disk) = &order.root else { panic!("this city has no volumes") };
         if !self.images.contains(&disk.image) {
-            // Lost since it was last seen.
+            // The image was lost since the agent last observed it.
             return Err(Failure { class: FailureClass::Retryable, message: "its image is not here".into() });
         }
         if let Some(instance) = self.vms.get(&order.vm) {
@@ -124,14 +124,14 @@ impl Server {
         }
     }
 
-    /// Everything that is here.
+    /// Returns a full observation of the server.
     pub fn observe(&self) -> Vec<Fact> {
         let vms = self.vms.values().map(|instance| Fact::Vm(instance.fact.clone()));
         let images = self.images.iter().map(|image| Fact::ImageHeld { image: *image });
         vms.chain(images).chain(self.orphans.iter().cloned().map(Fact::Orphan)).collect()
     }
 
-    /// The guest ends, or is paused. What the engine tells of it.
+    /// Ends or pauses a running guest, and returns the fact that the hypervisor would report.
     pub fn end(&mut self, vm: VmId, run: RunState) -> Option<Fact> {
         let instance = self.vms.get_mut(&vm).filter(|instance| instance.fact.run == RunState::Running)?;
         instance.fact.run = run;
@@ -141,7 +141,7 @@ impl Server {
         Some(Fact::Vm(instance.fact.clone()))
     }
 
-    /// The power goes and comes back.
+    /// Simulates a power cut and the following boot.
     pub fn power_cut(&mut self) {
         let ids: Vec<VmId> = self.vms.keys().copied().collect();
         ids.into_iter().for_each(|vm| {

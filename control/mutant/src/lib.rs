@@ -8,9 +8,9 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mutation {
     pub name: &'static str,
-    /// File in which it lives.
+    /// Path of the file that contains the bug.
     pub place: &'static str,
-    /// What is wrong, in one sentence.
+    /// One sentence that describes the bug.
     pub bug: &'static str,
 }
 
@@ -18,7 +18,7 @@ const fn m(name: &'static str, place: &'static str, bug: &'static str) -> Mutati
     Mutation { name, place, bug }
 }
 
-/// All of them, by crate.
+/// The seeded bugs that the simulator must find, ordered by crate.
 pub const ALL: &[Mutation] = &[
     m("vote-not-persisted", "raft/src/log/store.rs", "A vote is given before it is on disk."),
     m("append-not-synced", "raft/src/log/writer.rs", "Entries are acknowledged before they are synced."),
@@ -338,7 +338,7 @@ pub const ALL: &[Mutation] = &[
     ),
 ];
 
-/// Those that show on real networks only: `cargo xtask demo network` prints other numbers with them (docs/mutations.md).
+/// Bugs that show only on real networks: they change the output of `cargo xtask demo network` (docs/mutations.md).
 pub const OF_NETWORKS: &[Mutation] = &[
     m("groups-admit-everybody", "control/agent/src/network/mod.rs", "Security groups let everything in."),
     m("groups-admit-nobody", "control/agent/src/network/mod.rs", "Security groups let nothing in."),
@@ -349,7 +349,7 @@ pub const OF_NETWORKS: &[Mutation] = &[
     ),
 ];
 
-/// Those that show with real disks and engines: `cargo xtask mutants demo` plays them (docs/mutations.md).
+/// Bugs that show with real disks and engines; `cargo xtask mutants demo` runs them (docs/mutations.md).
 pub const OF_DATA: &[Mutation] = &[
     m("old-head-served", "drivers/volume/src/copy.rs", "A copy takes writes of any head."),
     m(
@@ -403,7 +403,7 @@ pub fn on(name: &str) -> bool {
     SELECTED.get().is_some_and(|selected| *selected == name)
 }
 
-/// Makes one bug active for the rest of the process; false: there is none of that name.
+/// Activates a bug for the rest of the process. Returns false if no bug has that name.
 #[cfg(feature = "seeded")]
 pub fn select(name: &str) -> bool {
     let known = ALL.iter().chain(OF_NETWORKS).chain(OF_DATA).find(|mutation| mutation.name == name);

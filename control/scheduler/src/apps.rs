@@ -1,4 +1,4 @@
-//! Applications -> `StepApp`: one step for each application and round.
+//! Plans `StepApp` commands: one step for each application and round.
 //!
 //! ```text
 //!  lost or overdue instances ─▶ finished ones ─▶ the rollout ─▶ the live release ─▶ tasks ─▶ scaling ─▶ cron
@@ -43,9 +43,9 @@ use crate::{
     routing,
 };
 
-/// Routers learn of a drain in milliseconds. Requests in progress keep their network for this long, and get more time after it.
+/// Time that a draining instance keeps its network; its requests get more time afterwards. Routers react in milliseconds.
 pub const DRAIN_MS: u64 = 10_000;
-/// The router holds a persistent application's requests meanwhile, and its node lets those in progress finish.
+/// Drain time of a persistent instance. The router holds new requests, and the node lets running ones finish.
 const PERSISTENT_DRAIN_MS: u64 = 250;
 /// How long a node may restart an instance's process without success.
 const UNHEALTHY_MS: u64 = 120_000;
@@ -62,7 +62,7 @@ const RELEASE_MS: u64 = 60 * MINUTE_MS;
 const TASK_MS: u64 = 24 * 60 * MINUTE_MS;
 /// The pause before a failed instance is replaced.
 const RETRY: Backoff = Backoff::from_millis(2_000, 5 * MINUTE_MS);
-/// The first failures often have a passing cause, such as a full disk, so their pauses stay short.
+/// Number of initial failures with short pauses. They often have a passing cause, such as a full disk.
 const EARLY_FAILURES: u32 = 24;
 const EARLY_RETRY: Backoff = Backoff::from_millis(2_000, 16_000);
 /// How long the load must have been high before an instance is added, and low before one is removed.
@@ -101,7 +101,7 @@ impl<'a> NewInstance<'a> {
         Some(Self { app, release, template: &app.status.releases.get(&release)?.template, job })
     }
 
-    /// How many web instances of its release a node has.
+    /// Number of web instances of the same release on the node.
     fn mates_on(self, node: NodeId) -> usize {
         self.app.status.web_of(self.release).filter(|(_, it)| it.node == node).count()
     }
@@ -383,7 +383,7 @@ impl<'a> Plan<'_, 'a> {
             && !self.lacks_database(release)
     }
 
-    /// While new instances start, they stand in for missing old ones.
+    /// Maintains the live release's instances, unless the next release already has web instances.
     fn keep_live(&self, board: &mut Board<'a>) -> Option<AppStep> {
         let status = self.app.status;
         let number = status.live.filter(|_| self.app.spec.power == Power::Running)?;

@@ -109,7 +109,7 @@ fn next_step_in_trash<'a>(
         if step.is_some() {
             return step;
         }
-        // Each failover resets `since`, so a primary that fails gives up the turn.
+        // A failing primary must not keep other databases dormant, although each failover resets `since`.
         is_turn_taken |= round.view.now.since_ms(status.since) < TURN_MS
             && !status.primary.is_some_and(|it| has_phase(status, it, MemberPhase::Failing));
     }

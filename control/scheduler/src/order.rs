@@ -188,7 +188,7 @@ impl Order {
 pub(crate) struct Walk<'w, 'a> {
     pub(crate) board: &'w Board<'a>,
     pub(crate) vm: &'a Vm,
-    /// Indexed by zone.
+    /// Number of VMs of the same anti-affinity group, indexed by zone.
     pub(crate) zone_mates: Vec<usize>,
     pub(crate) skip: &'w dyn Fn(NodeId) -> bool,
     pub(crate) best: Option<Rank>,

@@ -38,7 +38,7 @@ fn replicated<'a>(round: &Round<'a>, unit: Unit) -> Option<Replicated<'a>> {
     }
 }
 
-/// Returns `None` if the command starts no rebuild.
+/// The two nodes of the rebuild that a command starts; `None` if it starts none.
 fn source_and_destination(round: &Round<'_>, command: &Command) -> Option<[NodeId; 2]> {
     let (unit, destination) = match command {
         Command::AssignReplica(it) if it.wanted => (Unit::Replica(it.volume), it.node),

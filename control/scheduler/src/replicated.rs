@@ -145,7 +145,7 @@ impl<'a> Replicated<'a> {
         Some(node)
     }
 
-    /// If `node` is `None`, returns the needs on a node that holds nothing yet.
+    /// The resources that one more replica needs on `node`; for `None`, on an empty node.
     fn needs_on(self, state: &State, node: Option<NodeId>) -> Resources {
         match self.data {
             Data::Volume(volume, _) => Resources { disk_mib: volume.size_mib, ..Resources::default() },

@@ -1,4 +1,4 @@
-//! The trash gives way -> `PurgeFromTrash`, for an entry that has expired, and for the oldest one of a disk
+//! Plans `PurgeFromTrash` for an entry that has expired, and for the oldest entry of a disk
 //!
 //! - on which something in use would be placed if the trash were not there,
 //! - on which more is promised than it offers, because a volume has grown or the overcommit ratio was lowered, or
@@ -71,7 +71,7 @@ fn purge(entry: &Resource, reason: PurgeReason) -> Command {
     })
 }
 
-/// Returns `None` while the node is still freeing space.
+/// The node's oldest trash entry that `helps` accepts; `None` while the node is still freeing space.
 fn oldest_on<'a>(
     state: &'a State,
     node: NodeId,

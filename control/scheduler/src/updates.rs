@@ -1,4 +1,4 @@
-//! Restarts what runs outdated code, within the city's window for updates -> `AppStep::Update`, `DatabaseStep::Update`.
+//! Restarts outdated services within the city's update window -> `AppStep::Update`, `DatabaseStep::Update`.
 //!
 //! Applications restart one at a time, by an ordinary rollout. If that fails, the live release keeps serving with its revision,
 //! and the next window tries again. The members of a database restart in turn, and its primary by a switchover.

@@ -23,7 +23,7 @@ fn seen(size_mib: u64, fault: Option<&str>) -> DiskSeen {
     DiskSeen { name: "ata-1".into(), size_mib, fault: fault.map(Into::into) }
 }
 
-/// Servers with that many volumes' room on an added disk each, and a volume that was written to on two of them.
+/// A city whose servers each have an added disk, and a written volume with two replicas.
 fn city(names: &[&str]) -> Town {
     let mut town = Town::of(names, 2);
     for name in names {
@@ -32,7 +32,7 @@ fn city(names: &[&str]) -> Town {
     }
     town.add(DATA, "data", Spec::Volume(Volume::new(1000, 2)));
     settle(&mut town);
-    // As if somebody had written to it: new copies have to be resynced.
+    // Mark the volume as written, so that new replicas need a resync.
     town.state.storage.volumes.get_mut(&DATA).expect("it is there").contents = Contents::Equal;
     town
 }
@@ -41,13 +41,13 @@ fn status(town: &Town) -> &VolumeStatus {
     &town.state.storage.volumes[&DATA]
 }
 
-/// By server: on which disk its copy is.
+/// Maps each server's name to the disk that holds its replica.
 fn copies(town: &Town) -> BTreeMap<String, Option<DiskId>> {
     let replicas = status(town).replicas.iter();
     replicas.map(|(node, replica)| (town.node_name(*node).to_owned(), replica.disk)).collect()
 }
 
-/// One round; heads make copies level at once, and nodes remove at once what they are to remove.
+/// Runs one scheduler round. Resyncs and removals complete immediately.
 fn round(town: &mut Town) -> bool {
     town.pass_ms(1_000);
     let is_done = town.schedule(town.leader()) == 0;
@@ -113,7 +113,7 @@ fn copies_on_a_missing_disk_are_made_anew_when_that_lasts() {
     town.pass_ms(REBUILD_MS);
     settle(&mut town);
     assert_eq!(copies(&town)["n1"], None, "it is on the system disk, as there is no other");
-    // The only current copy stays, whatever becomes of its disk.
+    // The only current replica stays, even if its disk is missing.
     town.report("n2", vec![Report::Disks(missing)]);
     let n1 = town.node("n1");
     let replicas = &mut town.state.storage.volumes.get_mut(&DATA).expect("it is there").replicas;
@@ -205,7 +205,7 @@ fn replicas_on_one_san_are_one_failure_domain() {
     let first: Vec<String> = copies(&town).into_keys().collect();
     first.iter().for_each(|name| put_on_san(&mut town, name, "netapp"));
     assert_eq!(town.state.on_one_san().count(), 1);
-    // The remedy of the warning: the replica that goes is one of the two on the SAN.
+    // Follow the warning's remedy. The replica that is removed must be one of the two on the SAN.
     set_replicas(&mut town, 3);
     set_replicas(&mut town, 2);
     assert_eq!(town.state.on_one_san().count(), 0);
@@ -220,7 +220,7 @@ fn a_replica_goes_to_a_node_with_room_outside_the_san_of_the_first() {
         for name in ["n1", "n2", "n3"] {
             put_on_san(&mut town, name, if name == apart { "dell" } else { "netapp" });
         }
-        // Too large for the system disks.
+        // Grow the volume so that it no longer fits on a system disk.
         let (resource, volume) = town.state.each::<Volume>().next().expect("it is there");
         let spec = Spec::Volume(Volume { size_mib: 150_000, ..*volume });
         let change = ChangeResource { id: DATA, basis: resource.generation, spec };

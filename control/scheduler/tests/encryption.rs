@@ -39,7 +39,7 @@ fn database(encryption: Encryption) -> Spec {
     Spec::Database(Database { encryption, ..town::postgres(3, 256) })
 }
 
-/// A member asks for its turn as the driver does, and has converted by the round after it got it.
+/// Runs one round. Like the driver, a member requests a restart, and is encrypted once that is granted.
 fn round(town: &mut Town, generation: u64, converted: &mut Vec<NodeId>) {
     town.pass_ms(1_000);
     town.schedule(town.node("n1"));

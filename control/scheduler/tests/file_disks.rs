@@ -11,7 +11,7 @@ use scp_model::{
 };
 use town::Town;
 
-/// A VM runs on `n1`, made before the city was upgraded.
+/// A city with a VM on `n1` that was created before the upgrade.
 fn city() -> (Town, NodeId) {
     let mut town = Town::of(&["n1", "n2"], 1);
     town.image("cirros", "n1");

@@ -16,8 +16,8 @@ fn city(nodes: usize) -> Town {
     town
 }
 
-/// Who is declared down when the leader n1 has not heard `subjects` for so long, and their observers, the
-/// nodes in order, answer so.
+/// Returns the nodes that the leader n1 declares down after `leader_silence_ms` without a heartbeat from
+/// `subjects`. `answers` are the silences that the observers report, in node order.
 fn dead(town: &Town, subjects: &[usize], leader_silence_ms: u64, answers: &[Option<u64>]) -> Vec<NodeId> {
     let suspicion = |subject: &usize| {
         let nodes = town.state.nodes.len();

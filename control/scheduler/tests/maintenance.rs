@@ -20,7 +20,7 @@ fn city(names: &[&str]) -> Town {
     town
 }
 
-/// Applies a few rounds of the scheduler, after that much time.
+/// Advances the time by `ms`, then applies a few scheduler rounds.
 fn run_after(town: &mut Town, ms: u64) {
     town.pass_ms(ms);
     for _ in 0..4 {

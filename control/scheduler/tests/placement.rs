@@ -105,8 +105,8 @@ fn view(town: &Town) -> View {
     town.view(town.node("first"))
 }
 
-/// Feasible nodes of a VM by brute force, with what makes one better than another computed again here:
-/// the policy in words is in `rank.rs`.
+/// Finds the best feasible node for a VM by brute force. The ranking is an independent implementation of the
+/// policy that `rank.rs` describes.
 fn oracle(state: &State, id: VmId) -> Option<NodeId> {
     let vm = state.compute.vms.get(&id).expect("the VM exists");
     let feasible = state.nodes.values().filter(|node| state.obstacle(vm, node).is_none());
@@ -130,7 +130,7 @@ fn oracle(state: &State, id: VmId) -> Option<NodeId> {
     best.map(|node| node.id)
 }
 
-/// Proposes a round; answers the bindings that it made.
+/// Applies one scheduler round, and returns its bindings.
 fn round(town: &mut Town) -> BTreeMap<VmId, NodeId> {
     let view = view(town);
     let mut bound = BTreeMap::new();
@@ -153,7 +153,7 @@ proptest! {
         vms in prop::collection::vec(a_vm(), 1..12),
     ) {
         let mut town = city(&nodes, &vms);
-        // The oracle binds one VM at a time, in the order of waiting, on its own copy.
+        // The oracle binds one VM at a time, longest waiting first, in its own copy of the city.
         let mut other = city(&nodes, &vms);
         let mut expected = BTreeMap::new();
         for name in NAMES.iter().take(vms.len()) {
@@ -202,14 +202,14 @@ proptest! {
         }
     }
 
-    /// What `survives` claims is tried: the node is killed, and every VM must run elsewhere.
+    /// Verifies the claim of `survives`: after a node is killed, every VM must run elsewhere.
     #[test]
     fn a_city_that_survives_any_one_node_really_does(
         nodes in prop::collection::vec(a_node(), 2..5),
         vms in prop::collection::vec(a_vm(), 1..8),
     ) {
         let mut town = city(&nodes, &vms);
-        // Those that are down went before, and not in one vanishing with the next.
+        // Let time pass, so that earlier node losses and the next one do not count as one failure event.
         town.pass_ms(scp_scheduler::health::VANISHING_MS + 10_000);
         (0..4).for_each(|_| { round(&mut town); });
         let up: Vec<NodeId> = town.state.nodes_up().map(|node| node.id).collect();
@@ -225,7 +225,7 @@ proptest! {
             town.state.compute.vms.values().filter(|vm| vm.placement.is_some()).map(|vm| vm.id).collect();
         for node in up.iter().filter(|node| **node != town.node("first")) {
             let mut world = town.clone();
-            // Those that waited before may take the room of those that move: they are not part of this.
+            // Delete the VMs that were already waiting: they could take the capacity of the evacuated ones.
             let waiting: Vec<_> = world.state.compute.vms.keys().copied().filter(|vm| !running.contains(vm)).collect();
             for vm in waiting {
                 world.lead(Command::DeleteVm(scp_model::command::DeleteVm { vm })).expect("deleted");

@@ -43,7 +43,7 @@ fn set_rules(town: &mut Town, clauses: &[&str], moves_data: bool) {
     town.lead(Command::SetDataRules(Box::new(set))).expect("the rules are taken");
 }
 
-/// Plans, and has the nodes do what they are told, until nothing is left to do.
+/// Runs the scheduler and simulates the nodes' work, until nothing is left to do.
 fn settle(town: &mut Town) {
     for _ in 0..200 {
         town.pass_ms(1_000);
@@ -58,7 +58,7 @@ fn settle(town: &mut Town) {
     panic!("the city does not come to rest");
 }
 
-/// What is to be removed is gone, and what is to be fetched is there.
+/// Builds the reports that complete all pending removals and fetches.
 fn reports(town: &Town) -> Vec<(NodeId, Report)> {
     let state = &town.state;
     let units = state.evictions.values().map(|it| {
@@ -83,7 +83,7 @@ fn reports(town: &Town) -> Vec<(NodeId, Report)> {
     units.chain(images).collect()
 }
 
-/// Where anything of the project is, by the names of nodes.
+/// The names of the nodes that hold any of the project's data.
 fn places(town: &Town) -> BTreeSet<&str> {
     let held = town.state.residency.holdings.iter().filter(|((_, holding), held)| {
         let is_public = matches!(holding, Holding::Image(image) if *image == town.image_id("cirros"));

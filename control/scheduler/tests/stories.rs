@@ -38,10 +38,10 @@ use scp_model::{
 use scp_scheduler::{Suspicion, View, VoterView};
 use town::{NodeShape, Town, VmShape};
 
-/// Rounds after which a story that still has something to do is in a loop.
+/// Maximum number of rounds. A script that still has work after them is in a loop.
 const ROUNDS_MAX: usize = 50;
 
-/// Since when, and what the observers say.
+/// When a node went silent, and the silence that each observer reports.
 type Silence = (Timestamp, Vec<(NodeId, Option<u64>)>);
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ fn vms_stay_where_only_scpd_is_gone_and_leave_a_lost_server() {
     assert!(told.contains("evacuate web") && !told.ends_with(&at), "{told}");
 }
 
-/// The words of one line.
+/// The arguments of one script line.
 struct Words<'a> {
     plain: Vec<&'a str>,
     named: BTreeMap<&'a str, &'a str>,
@@ -256,7 +256,7 @@ impl Story {
         town.report(&node, vec![report]);
     }
 
-    /// The leader is the first node of the story that is neither silent nor down.
+    /// Builds the leader's view. The leader is the first node by name that is neither silent nor down.
     fn view(&mut self) -> View {
         let silent = self.silent.clone();
         let heard = self.heard.clone();

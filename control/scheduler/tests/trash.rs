@@ -1,4 +1,4 @@
-//! The trash gives way to what is in use, oldest first and no further than needed, and its data leaves a drained node.
+//! Tests that the trash is purged for live data, oldest first and only as needed, and that it leaves a drained node.
 //! Each node has 100,000 MiB of disk and 4 GiB of memory.
 
 mod town;
@@ -49,12 +49,12 @@ fn trash(town: &Town) -> Vec<u128> {
     town.state.trash_of(PROJECT).map(|entry| entry.id.0.as_u128()).collect()
 }
 
-/// Nodes remove at once what they are to remove, and members are at once what they are to be.
+/// Runs one scheduler round, and simulates the nodes' removals and the database members' role changes.
 fn round(town: &mut Town) -> bool {
     town.pass_ms(1_000);
     let evictions: Vec<_> = town.state.evictions.values().copied().collect();
     let is_done = town.schedule(town.leader()) == 0 && evictions.is_empty();
-    // A round late, so that a plan sees space that is still being freed.
+    // Confirm removals one round late, so that a plan sees space that is still being freed.
     for it in evictions {
         town.report_from(it.node, vec![Report::UnitGone { unit: it.unit, epoch: Epoch(u64::MAX) }]);
     }
@@ -77,7 +77,7 @@ fn round(town: &mut Town) -> bool {
                 Role::Halted => MemberRun::Halted(Position::default()),
                 Role::Dormant => continue,
             };
-            // The report of one member can raise it for the next.
+            // Read the revision again, because the previous member's report may have raised it.
             let revision = town.state.storage.databases[&database].revision;
             let (epoch, health) = (member.epoch, Default::default());
             let fact = MemberFact { database, epoch, generation: 1, revision, run, sequence: 0, health };

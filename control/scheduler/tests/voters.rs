@@ -15,7 +15,7 @@ const ZONES: [&str; 3] = ["a", "b", "c"];
 #[derive(Debug, Clone)]
 struct NodePlan {
     zone: usize,
-    /// Milliseconds since it went down.
+    /// Milliseconds since the node went down; `None` if it is up.
     down_for: Option<u64>,
     draining: bool,
     voter: bool,
@@ -93,7 +93,7 @@ proptest! {
         prop_assert_eq!(choose_voters(&town.state, &VoterView { voters, caught_up, ..view }), None);
     }
 
-    /// A dead voter stays only when there is nobody in its place.
+    /// A dead voter stays only if no node can replace it.
     #[test]
     fn a_voter_that_is_dead_for_long_is_replaced_when_somebody_can(
         plans in prop::collection::vec(a_node(), 1..=9),
@@ -106,7 +106,7 @@ proptest! {
         }).collect();
         let up = |id: &&NodeId| town.state.nodes.get(*id).is_some_and(|node| node.is_up());
         let able = view.voters.union(&view.caught_up).filter(up).filter(|id| !after.contains(id)).count();
-        // A set without a majority that is up is never proposed, so then everything stays.
+        // A voter set is proposed only if a majority of it is up; otherwise the voters stay.
         let majority = after.iter().filter(up).count() * 2 > after.len();
         prop_assert!(dead.is_empty() || able == 0 || !majority, "{dead:?} are kept, {able} could replace them");
     }

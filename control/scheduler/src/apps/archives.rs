@@ -1,4 +1,4 @@
-//! Archives that no release or operation needs -> `DeleteArchive`.
+//! Plans `DeleteArchive` for archives that no release or operation needs.
 
 use scp_model::{Command, app::cron::MINUTE_MS, command::DeleteArchive};
 

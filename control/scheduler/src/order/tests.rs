@@ -14,20 +14,20 @@ use scp_state::State;
 
 use super::*;
 
-/// The last one: more than a million of both, where different amounts are the same share.
+/// Node sizes as (vCPUs, MiB). The last exceeds a million of both, so different amounts round to one share.
 const SIZES: [(u64, u64); 4] = [(8, 4_096), (16, 8_192), (8, 8_192), (2_000_000, 3_000_000)];
 
 #[derive(Debug, Clone)]
 struct Server {
     zone: u8,
     size: usize,
-    /// Of vCPUs, memory and disk, in sixteenths.
+    /// Allocated share of vCPUs, memory and disk, in sixteenths.
     taken: (u64, u64, u64),
     schedulable: bool,
     copy: Option<ReplicaStatus>,
 }
 
-/// What is asked for, and what becomes of an earlier VM.
+/// A VM to place, and optionally an earlier VM to lift off its node first.
 #[derive(Debug, Clone)]
 struct Ask {
     needs: (u64, u64, u64),
@@ -74,7 +74,7 @@ fn a_node(id: NodeId, server: &Server) -> Node {
         api_address: "127.0.0.1:2".parse().expect("an address"),
         software: "0.1.0".into(),
         protocol: 1,
-        // vCPUs are promised fourfold.
+        // vCPUs are overcommitted by a factor of four.
         capacity: Resources { vcpus: vcpus / 4, memory_mib, disk_mib: 1_600 },
         reserved: Resources::default(),
         compute: if id.0.is_multiple_of(4) { Compute::Tcg } else { Compute::Kvm },
@@ -140,7 +140,7 @@ fn a_vm(number: usize, ask: &Ask) -> Vm {
     Vm::new(id, Arc::new(spec), status, since)
 }
 
-/// Every node is looked at.
+/// Finds the best node by checking every node.
 fn exhaustive<'a>(board: &Board<'a>, vm: &'a Vm, skip: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let slots = board.slots.iter().filter(|slot| !skip(slot.node.id));
     let feasible = slots.filter(|slot| board.obstacle(vm, slot).is_none());
@@ -161,7 +161,7 @@ fn is_sound(order: &Order, board: &Board<'_>) -> bool {
 fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
     let state = a_city(servers);
     let mut vms: Vec<Vm> = asks.iter().enumerate().map(|(number, ask)| a_vm(number, ask)).collect();
-    // Some are there already when the round begins; those can be lifted.
+    // A third of the VMs are placed before the round starts, so that they can be lifted.
     let present = vms.len() / 3;
     for vm in &mut vms[..present] {
         let node = NodeId(vm.id.0.as_u128() as u64 % servers.len() as u64);
@@ -177,7 +177,7 @@ fn compare(servers: &[Server], asks: &[Ask]) -> Result<(), TestCaseError> {
         }
     }
     let mut board = Board::new(&state);
-    // So that both ways to choose are compared, and what follows on each.
+    // Vary when the board switches from scanning to the sorted index, so that both are tested.
     board.looks_left = asks.len() % 4 * servers.len();
     let mut lifted = std::collections::BTreeSet::new();
     for (ask, vm) in asks.iter().zip(&vms).skip(present) {
@@ -209,7 +209,7 @@ proptest! {
         compare(&servers, &asks)?;
     }
 
-    /// Where most nodes are alike, as in a city that was just built.
+    /// Repeats the comparison with mostly identical nodes, as in a new city.
     #[test]
     fn it_finds_the_same_among_nodes_that_are_alike(
         server in a_server(50),

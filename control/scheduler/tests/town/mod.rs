@@ -26,7 +26,7 @@ use scp_state::{State, node_id_of};
 
 pub const PROJECT: ProjectId = ProjectId::from_u128(1);
 
-/// A node to be: `NodeShape { zone: "b", ..node("n2") }`.
+/// Parameters of a test node: `NodeShape { zone: "b", ..node("n2") }`.
 #[derive(Debug, Clone)]
 pub struct NodeShape<'a> {
     pub name: &'a str,
@@ -40,7 +40,7 @@ pub fn node(name: &str) -> NodeShape<'_> {
     NodeShape { name, zone: "default", capacity, compute: Compute::Tcg }
 }
 
-/// A VM to be: `VmShape { group: Some("db"), ..vm("db-1") }`.
+/// Parameters of a test VM: `VmShape { group: Some("db"), ..vm("db-1") }`.
 #[derive(Debug, Clone)]
 pub struct VmShape<'a> {
     pub name: &'a str,
@@ -163,7 +163,7 @@ impl Town {
         AdmitNode { token, secret_digest: Digest::default(), node, public_key, profile }
     }
 
-    /// An image that one node holds.
+    /// Creates an image with one replica, on the node `held_by`.
     pub fn image(&mut self, image: &str, held_by: &str) {
         let id = ImageId::from_u128(self.count());
         self.images.insert(image.into(), id);
@@ -244,7 +244,7 @@ impl Town {
         count
     }
 
-    /// All servers are upgraded, and with them the city.
+    /// Upgrades all nodes and the city to level 2.
     pub fn rise(&mut self) {
         self.rise_to(2);
     }
@@ -261,12 +261,12 @@ impl Town {
         self.must(Actor::Leader(leader), raise);
     }
 
-    /// As the leader, or a person through it.
+    /// Proposes a command as the leader.
     pub fn lead(&mut self, command: Command) -> Result<(), Rejection> {
         self.propose(Actor::Leader(self.leader()), command)
     }
 
-    /// As some leader that is not `gone`, with evidence that suffices.
+    /// Marks the node `gone` down with sufficient evidence, with another node acting as leader.
     pub fn kill(&mut self, gone: &str) {
         let node = self.node(gone);
         let others: Vec<NodeId> =
@@ -308,7 +308,7 @@ impl Town {
         self.state.compute.vms.get(&self.vm_id(name)).unwrap_or_else(|| panic!("there is no VM {name}"))
     }
 
-    /// The last VM that was asked for by this name.
+    /// The id of the most recently created VM with this name.
     pub fn find_vm(&self, name: &str) -> Option<VmId> {
         self.vms.get(name).copied()
     }
@@ -321,7 +321,7 @@ impl Town {
         *self.images.get(name).unwrap_or_else(|| panic!("there is no image {name}"))
     }
 
-    /// Names in place of ids.
+    /// A node's name in the test; `?` if the id is unknown.
     pub fn node_name(&self, id: NodeId) -> &str {
         let known = self.nodes.iter().find(|(_, node)| **node == id);
         known.map_or("?", |(name, _)| name)

@@ -27,7 +27,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = crate::LEASE_TIME;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Files whose inode numbers end in the same byte have one lock.
+/// The append locks. Files whose inode numbers end in the same byte share one.
 type Locks = [Mutex<()>; 256];
 
 /// Grants a share's locks until this process ends.

@@ -22,7 +22,7 @@ use scp_host::{file::ignore_missing, supervisor::Supervised, watchdog::PROBE_INT
 use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
-/// The largest read or write of the kernel.
+/// Maximum size of a FUSE read or write.
 pub const TRANSFER_BYTES_MAX: u32 = 1 << 20;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);

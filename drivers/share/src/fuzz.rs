@@ -6,7 +6,7 @@ use nfs3_types::{nfs3, rpc::rpc_msg, xdr_codec::Unpack};
 
 use crate::{client::locks::wire::Results, rpc, server::portal};
 
-/// What an NFS server sends: fragments, a reply's header, the results with lists or data, and those of locks.
+/// Parses the bytes as an NFS server's output: fragments, a reply header, and list, data and lock results.
 pub async fn nfs(bytes: &[u8]) {
     drop(rpc::receive(bytes, &Default::default(), &tokio::sync::watch::Sender::new(HashSet::new())).await);
     drop(rpc_msg::unpack(&mut &*bytes));
@@ -18,7 +18,7 @@ pub async fn nfs(bytes: &[u8]) {
     let _ = (results.change(), results.of_file().map(|it| (it.state_id(), it.conflict())));
 }
 
-/// What an initiator sends. The portal neither adds bytes nor lets a WRITE SAME pass.
+/// Passes the bytes through the portal as an initiator's input. It must add none, and pass no WRITE SAME.
 pub async fn iscsi(bytes: &[u8]) {
     let mut passed = Vec::new();
     drop(portal::pass_requests(bytes, &mut passed).await);

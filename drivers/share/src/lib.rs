@@ -68,18 +68,18 @@ pub struct Config {
     pub program: PathBuf,
     /// A directory that does not outlive a boot.
     pub run: PathBuf,
-    /// Where clients ask for a connection to a share's server.
+    /// The router's socket, at which clients request a connection to a share's server.
     pub router_socket: PathBuf,
 }
 
-/// A share whose head is on this node.
+/// A share whose volume frontend (head) is on this node.
 #[derive(Debug, Clone)]
 pub struct Server {
     pub volume: ResourceId,
-    /// The head's epoch.
+    /// The epoch of the volume frontend.
     pub epoch: Epoch,
     pub size_mib: u64,
-    /// Where the head serves NBD.
+    /// The socket at which the volume frontend serves NBD.
     pub head_socket: PathBuf,
     pub local_use: LocalUse,
 }
@@ -89,7 +89,7 @@ pub struct Server {
 pub enum LocalUse {
     #[default]
     None,
-    /// Clients use the application's files too.
+    /// Both local processes and NFS clients use the application's files.
     Also,
     /// No client uses the application's files, so name changes in its directory need not be durable when they
     /// return.
@@ -160,7 +160,7 @@ fn own_command(program: &Path, word: &str, config: &impl Serialize) -> io::Resul
     Ok(command)
 }
 
-/// Runs a program to its end. The error has what it printed.
+/// Runs a program to completion. An error contains its output.
 fn tool(command: &mut Command) -> io::Result<()> {
     scp_host::program::blocking::run(command).map(drop)
 }

@@ -44,13 +44,13 @@ pub struct Header {
     pub size_bytes: u64,
     /// Unwritten blocks below this offset are read from the image.
     pub image_bytes: u64,
-    /// [`REGION_BYTES`], except in tests.
+    /// The size of a region: [`REGION_BYTES`], except in tests.
     pub region_bytes: u64,
     /// [`Cipher::fingerprint`], or 0 if the data is not encrypted.
     pub key: u64,
     /// Counter that increases with each write of the header. An earlier copy of the file has a lower value.
     pub generation: u64,
-    /// Damaged blocks that have been overwritten or have become readable again.
+    /// Number of damaged blocks that have been overwritten or have become readable again.
     pub repaired_blocks: u64,
     pub scrub: Scrub,
     /// See [`Store::record_witnesses`](crate::Store::record_witnesses).
@@ -68,9 +68,9 @@ pub struct Scrub {
     pub offset: u64,
     /// When the last pass ended, in seconds since 1970.
     pub ended_at: u64,
-    /// The number of the newest request for a check that has arrived.
+    /// The number of the newest scrub request received.
     pub requested: u64,
-    /// The number of the newest request that a complete pass has answered.
+    /// The number of the newest scrub request that a complete pass has covered.
     pub completed: u64,
 }
 
@@ -203,7 +203,7 @@ impl Header {
         self.data_offset(self.size_bytes - 1) + 1
     }
 
-    /// The inverse of [`Self::file_bytes`].
+    /// The volume size for a file of this length: the inverse of [`Self::file_bytes`].
     pub(crate) fn size_in(&self, file_bytes: u64) -> u64 {
         let (entries, data) = (GROUP_REGIONS * self.entries_bytes(), GROUP_REGIONS * self.region_bytes);
         let groups = file_bytes.saturating_sub(TABLE_END);
@@ -243,7 +243,7 @@ pub(crate) struct Summary(pub(crate) u64);
 impl Summary {
     /// A region whose blocks are all [`Entry::UNWRITTEN`].
     pub(crate) const EMPTY: Self = Self(0);
-    /// The stored entries say which blocks are unwritten or damaged, but their checksums may be outdated.
+    /// A dirty region. Its stored entries say which blocks are unwritten or damaged; checksums may be outdated.
     pub(crate) const DIRTY: Self = Self(1);
     /// A region of which only the listed parts are dirty, with none listed yet. The high half of the first
     /// byte counts them, and the other seven bytes are their numbers.
@@ -318,7 +318,7 @@ impl Summary {
         bytes
     }
 
-    /// Returns `None` for each region whose sector does not match its checksum.
+    /// Decodes a page of the region table, with `None` for each region whose sector fails its checksum.
     pub(crate) fn decode_page(bytes: &[u8], page: usize) -> Vec<Option<Self>> {
         let mut summaries = Vec::new();
         for (sector, position) in bytes.chunks_exact(SECTOR).zip((table_offset(page)..).step_by(SECTOR)) {
@@ -345,7 +345,7 @@ impl Entry {
     pub(crate) const IMAGE: Self = Self(Self::IS_DATA);
     const IS_DAMAGED: u64 = 1;
     const IS_DATA: u64 = 2;
-    /// An unverified block has neither of those bits. Its entry is its checksum or, if it is zero, one of these.
+    /// Entries of unverified zero blocks. Other unverified entries are checksums with both flag bits clear.
     const UNVERIFIED_ZERO: Self = Self(12);
     const UNVERIFIED_HOLE: Self = Self(16);
 

@@ -33,7 +33,7 @@ impl Header {
 }
 
 impl<'a> Remains<'a> {
-    /// Returns `None` if the region table is gone too, so that nothing shows that the file is a replica.
+    /// Inspects a file. Returns `None` if its region table is gone too, so that nothing shows it is a replica.
     pub fn of(file: &'a File) -> Option<Self> {
         let shape = Header::new(Header::new(0, 0, None).size_in(file.metadata().ok()?.len()), 0, None);
         let has_table = table_page(file, 0).ok()?.iter().any(Option::is_some);

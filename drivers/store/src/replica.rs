@@ -179,7 +179,7 @@ impl Replica {
         }
         let bytes = offset..offset.saturating_add(data.len() as u64);
         if self.has_snapshot_file() {
-            // Boxed, so that the future of every other write stays small.
+            // Box this future, so that the future of every other write stays small.
             return Box::pin(self.change(bytes, Change::Write, self.write_or_free_space(offset, data))).await;
         }
         self.change(bytes, Change::Write, self.store.write(offset, data)).await

@@ -1,4 +1,4 @@
-//! The kernel's requests. Each becomes a task, so many are in flight.
+//! Handles the kernel's FUSE requests. Each becomes a task, so many are in flight.
 //!
 //! Every caller sees every file as its own.
 
@@ -143,7 +143,7 @@ fn may_write(flags: i32) -> bool {
     flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
-/// Returns `None` for an unlock.
+/// Converts an `fcntl` lock type. Returns `None` for an unlock.
 fn lock_kind(kind: i32) -> Option<Kind> {
     match kind {
         libc::F_RDLCK => Some(Kind::Shared),
@@ -186,7 +186,7 @@ impl Filesystem for Mount {
         });
     }
 
-    /// A change of owner succeeds and changes nothing.
+    /// Changes a file's attributes. A change of owner succeeds and has no effect.
     fn setattr(
         &mut self,
         request: &Request<'_>,
@@ -401,7 +401,7 @@ impl Filesystem for Mount {
         });
     }
 
-    /// Also handles `flock`, as a lock on the entire file.
+    /// Handles `fcntl` locks, and `flock` as a lock on the entire file.
     fn setlk(
         &mut self,
         request: &Request<'_>,

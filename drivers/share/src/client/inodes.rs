@@ -116,7 +116,7 @@ impl Inodes {
         self.open.keys().copied().filter(|inode| self.is_locked_or_written(*inode)).collect()
     }
 
-    /// Returns [`Open::is_wal_index`].
+    /// Records that a lock was requested on the file. Returns [`Open::is_wal_index`].
     pub fn note_lock(&mut self, inode: u64) -> bool {
         self.open.get_mut(&inode).is_some_and(|open| {
             open.is_locked = true;

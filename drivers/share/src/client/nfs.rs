@@ -51,7 +51,7 @@ pub struct Nfs {
     root: OnceCell<nfs_fh3>,
 }
 
-/// What has happened to one call so far.
+/// The retry state of one call.
 #[derive(Default)]
 pub struct Attempts {
     was_sent: bool,

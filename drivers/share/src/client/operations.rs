@@ -112,7 +112,7 @@ impl Share {
         if self.locks.losses_at_request() == self.locks.losses() { Ok(()) } else { Err(Errno::IO) }
     }
 
-    /// [`Nfs::attempt`], with a fence before each change.
+    /// Like [`Nfs::attempt`], but a change first checks that this node has lost no lock.
     async fn attempt<T: Unpack>(
         &self,
         procedure: NFS_PROGRAM,
@@ -212,7 +212,7 @@ impl Share {
         }
     }
 
-    /// `flags` are those of `open`.
+    /// Creates a file. `flags` are those of `open`.
     pub async fn create(&self, name: &Name, mode: u32, flags: i32) -> Result<Entry> {
         let (attributes, mark) = marked(mode);
         let how = nfs3::createhow3::GUARDED(attributes);
@@ -373,7 +373,7 @@ impl Share {
         }
     }
 
-    /// Returns less than `size` only at the end of the file.
+    /// Reads from a file. Returns less than `size` only at its end.
     pub async fn read(&self, inode: u64, offset: u64, size: u32) -> Result<Vec<u8>> {
         self.flush(inode).await;
         self.read_stored(inode, offset, size).await
@@ -402,7 +402,7 @@ impl Share {
         Ok(())
     }
 
-    /// Returns how many bytes were written.
+    /// Writes some or all of the bytes, and returns how many.
     async fn write_some(&self, inode: u64, offset: u64, bytes: &[u8]) -> Result<u32> {
         let is_locked = self.inodes().open_file(inode).is_some_and(|file| file.is_locked);
         if is_locked {

@@ -17,7 +17,7 @@ use rustix::{
 };
 use tokio::sync::oneshot;
 
-/// A concurrent write on this node also makes the kernel ignore an answer.
+/// Maximum number of `statx` calls. A concurrent local write also makes the kernel ignore an answer.
 const ATTEMPTS_MAX: usize = 8;
 /// The kernel's type of a file handle that consists of a 64-bit inode number and a generation.
 const FILEID_INO64_GEN: u32 = 0x81;

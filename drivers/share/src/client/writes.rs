@@ -33,9 +33,9 @@ const FREE_BYTES_MIN: u64 = 64 << 20;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Write {
-    /// The number of the open file.
+    /// The descriptor through which the bytes were written.
     pub descriptor: u64,
-    /// `None` appends to the end of the file.
+    /// The write's offset; `None` appends to the end of the file.
     pub offset: Option<u64>,
     pub bytes: Vec<u8>,
 }

@@ -57,7 +57,7 @@ pub struct Config {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum User {
     Ext4,
-    /// Each write of tgtd is flushed.
+    /// tgtd, the iSCSI target. Each of its writes is flushed.
     Tgtd,
 }
 
@@ -107,7 +107,7 @@ type Job = Box<dyn FnOnce(&Disk) + Send>;
 
 #[derive(Default)]
 struct Disk {
-    /// The connections without a request.
+    /// Idle connections to the volume frontend.
     idle: Mutex<Vec<Head>>,
     /// Buffers writes to the superblock. resize2fs and e2fsck write it field by field, and a crash in between
     /// would leave a wrong checksum. The fields are collected until the next other request, and then written

@@ -45,7 +45,7 @@ use crate::{PerShare, Server, fuse::POLL_INTERVAL, own_command, tool};
 
 const PORTAL_START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An exported volume whose head is on this node.
+/// An exported volume whose frontend (head) is on this node.
 pub struct IscsiTarget {
     pub head: Server,
     /// The portal's address.
@@ -64,7 +64,7 @@ pub struct IscsiTargets {
 #[derive(Default)]
 struct State {
     watchdog: Watchdog,
-    /// The outcome of the last call that checked.
+    /// The cached result of the last check of the target.
     last: Option<Outcome>,
 }
 

@@ -34,7 +34,7 @@ pub struct Local {
 }
 
 impl Shares {
-    /// Valid whether or not the share is served yet.
+    /// Returns the paths for direct use of a share. They are valid whether or not it is served yet.
     pub fn local(&self, volume: ResourceId) -> Local {
         let files = self.server_files(volume);
         let path = Path::new("/share").join(EXPORTED);

@@ -69,12 +69,12 @@ impl Files {
         self.0.join("ganesha.pid")
     }
 
-    /// The file of tgtd, which replaces ganesha if the volume is exported over iSCSI.
+    /// The pid file of tgtd, which replaces ganesha if the volume is exported over iSCSI.
     fn tgtd(&self) -> PathBuf {
         self.0.join("tgtd.pid")
     }
 
-    /// The file of the portal in front of tgtd.
+    /// The pid file of the portal in front of tgtd.
     fn portal(&self) -> PathBuf {
         self.0.join("portal.pid")
     }

@@ -1,4 +1,4 @@
-//! A blocking NBD client of a head, with one request in flight on each connection.
+//! A blocking NBD client of a volume frontend (head), with one request in flight on each connection.
 
 use std::{
     fmt,
@@ -11,7 +11,7 @@ use std::{
 /// The name of a head's export.
 const EXPORT: &[u8] = b"disk";
 const GREETING: &[u8; 16] = b"NBDMAGICIHAVEOPT";
-/// Fixed newstyle, no zeroes.
+/// NBD handshake flags: fixed newstyle, no zeroes.
 const CLIENT_FLAGS: u32 = 0b11;
 const OPTION_EXPORT_NAME: u32 = 1;
 const REQUEST_MAGIC: u32 = 0x2560_9513;

@@ -57,7 +57,7 @@ pub fn run(&Config { volume, address, user }: &Config) -> io::Result<()> {
     })
 }
 
-/// Ends when either side does.
+/// Relays an initiator's connection to tgtd until either side closes it.
 async fn relay(mut initiator: TcpStream, address: Ipv4Addr) -> io::Result<()> {
     let mut target = TcpStream::connect((address, ISCSI_PORT)).await?;
     initiator.set_nodelay(true)?;

@@ -134,14 +134,14 @@ enum Operation {
     Update = 5,
 }
 
-/// Reads the password from standard input.
+/// Configures the target in tgtd. Reads the CHAP password from standard input.
 pub fn run(setup: &Setup) -> io::Result<()> {
     let password = io::read_to_string(io::stdin())?;
     if password.is_empty() {
         return Err(io::Error::other("no password was given"));
     }
     become_user(setup.user)?;
-    // Initiators recognise the disk by these after a failover.
+    // Derive the disk's identifiers from the volume, so that initiators recognise it after a failover.
     let id = setup.volume.0.simple();
     let identity = format!("vendor_id=SCP,product_id=VOLUME,scsi_id={id},scsi_sn={id}");
     let steps = [

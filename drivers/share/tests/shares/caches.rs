@@ -1,4 +1,4 @@
-//! What a node buffers and caches, and the space of deleted files.
+//! Tests of a node's write buffers and caches, and of freeing the space of deleted files.
 
 use std::{
     fs::{self, File},
@@ -39,7 +39,7 @@ pub fn small_writes_are_joined_and_a_full_share_refuses_them(rig: &mut Rig) {
     open.write_all(b", two").unwrap();
     wait_until("a file that stays open is written", || fs::read(there.join("open")).unwrap() == b"one, two");
 
-    // As PHP, which ignores errors of `close`.
+    // Ignore errors of `close`, as PHP does.
     let store = |name: &str| {
         let mut file = File::create(here.join(name))?;
         bytes[..3 << 20].chunks(256 << 10).try_for_each(|piece| file.write_all(piece))

@@ -1,4 +1,4 @@
-//! What programs see of a mounted share.
+//! Tests of a mounted share's behaviour as programs see it.
 
 use std::{
     collections::BTreeSet,
@@ -38,7 +38,7 @@ truncate -s 1 $me/cp/hard; [ "$(cat $me/cp/link)" = o ]; rm -rf $me
 pub fn every_user_owns_the_files(rig: &mut Rig) {
     let server = rig.share(32);
     let dir = rig.mount(0, server.volume);
-    // As in a sandbox, which does not pass through the driver's directories.
+    // Use a bind mount, as a sandbox does, so that paths do not pass through the driver's directories.
     shell(&dir, "mkdir uploads /run/bound; mount --bind uploads /run/bound; mkdir -m 777 /run/home");
     for user in [101_000, 201_000] {
         let mut command = Command::new("sh");

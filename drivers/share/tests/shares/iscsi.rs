@@ -31,7 +31,7 @@ fn serve(rig: &Rig, targets: &IscsiTargets, head: &Server) {
     });
 }
 
-/// In place of the router: it accepts on loopback, and holds a connection until the target is reachable.
+/// Starts a stand-in for the router on loopback. It holds a connection until the target is reachable.
 fn start_router() {
     shell("/run".as_ref(), "ip link set lo up");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ISCSI_PORT)).unwrap();
@@ -67,7 +67,7 @@ fn url() -> String {
     format!("iscsi://127.0.0.1/{}/1", target_name(volume(1)))
 }
 
-/// One session, which sends no flushes.
+/// An iSCSI initiator with one session, which sends no flushes.
 struct Initiator(Child, BufReader<ChildStdout>);
 
 impl Initiator {
@@ -83,7 +83,7 @@ impl Initiator {
         writeln!(self.0.stdin.as_ref().unwrap(), "{command}").unwrap();
     }
 
-    /// A command that has succeeded ends with its rate.
+    /// Reads a command's outcome. The output of a successful command ends with its transfer rate.
     fn outcome(&mut self) -> String {
         let mut lines = (&mut self.1).lines().map(Result::unwrap);
         lines.find(|line| line.contains("ops/sec") || line.contains("failed")).unwrap()
@@ -100,10 +100,10 @@ impl Initiator {
     }
 }
 
-/// Writes that have been passed to the head, and how many of them a flush has followed.
+/// Counts of the writes passed to the volume frontend, and of those that a flush has followed.
 static WRITES: AtomicU32 = AtomicU32::new(0);
 static FLUSHED: AtomicU32 = AtomicU32::new(0);
-/// The writes that free their range.
+/// Count of the writes that free their range.
 static ZEROINGS: AtomicU32 = AtomicU32::new(0);
 
 fn counting_head(server: &Server) -> Server {
@@ -150,7 +150,7 @@ pub fn a_target_needs_its_password_and_flushes_every_write(rig: &mut Rig) {
         assert!(!refused.status.success() && cause.contains("Authentication failure"), "{cause}");
     }
     let mut initiator = Initiator::log_in();
-    // A share's export would hold the second one back, as a part of ext4's superblock.
+    // A share's export would buffer the second write, as a part of ext4's superblock.
     for (count, write) in [(1, "write -P 7 1M 4k"), (2, "write -P 8 1024 512")] {
         initiator.run(write);
         assert_eq!([WRITES.load(SeqCst), FLUSHED.load(SeqCst)], [count; 2]);
@@ -168,7 +168,7 @@ pub fn a_target_needs_its_password_and_flushes_every_write(rig: &mut Rig) {
         assert!(!String::from_utf8_lossy(&bytes).contains(PASSWORD), "{}", file.display());
     }
 
-    // A new scpd adopts it, also before the city is unlocked.
+    // A new scpd adopts the target, even before the city is unlocked.
     let locked = IscsiTarget { head, address: ADDRESS, password: Err("locked".into()) };
     let targets = self::targets();
     wait_until("it answers a probe", || rig.runtime.block_on(targets.serve(&locked)).is_ok());

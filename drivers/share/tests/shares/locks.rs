@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::rig::{Rig, pid, shell, wait_until};
 
-/// Two processes for each of the directories in its arguments add to a counter under `flock`, and to two SQLite databases.
+/// Script: two processes for each given directory increment a counter under `flock`, and two SQLite databases.
 const COUNT: &str = r#"
 import fcntl, os, sqlite3, sys, time
 def add_row(path, mode):
@@ -52,7 +52,7 @@ for name in ["delete", "wal"]:
     assert db.execute("SELECT count(*) FROM t").fetchall() == [(60,)]
 "#;
 
-/// Ranges, `F_GETLK`, a signal during a wait, the ends of the three kinds of locks, two upgrades, and a lock for another file.
+/// Script that tests ranges, `F_GETLK`, an interrupted wait, lock releases, upgrades, and a lock for another file.
 const RULES: &str = r#"
 import concurrent.futures, fcntl, os, signal, struct, sys, time
 here, there = (open(dir + "/file", "w+") for dir in sys.argv[1:])
@@ -118,7 +118,7 @@ with concurrent.futures.ThreadPoolExecutor(4) as pool:
             assert found == content, f"turn {turn}: read {len(found)} bytes of {len(content)}"
 "#;
 
-/// Locks the first byte of a file, and waits.
+/// Script that locks the first byte of a file, and waits.
 const HOLD_RANGE: &str = r#"
 import fcntl, sys, time
 with open(sys.argv[1], "w") as file:

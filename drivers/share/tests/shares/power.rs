@@ -15,7 +15,7 @@ use crate::rig::{ROUTER, Rig, volume, wait_until};
 const NODE: &str = "--play-node";
 const OWNER: &str = "--play-owner";
 
-/// Plays another process of the test, if the arguments say so.
+/// Runs as one of the test's child processes, if the arguments request that.
 pub fn play(arguments: &[String]) -> bool {
     match arguments.first().map(String::as_str) {
         Some(NODE) => write_to_a_frozen_head(),
@@ -38,7 +38,7 @@ fn write_to_a_frozen_head() {
     fs::write(dir.join("second"), "waits").unwrap();
 }
 
-/// With a file of sysfs that can be read as long as the share has its loop device.
+/// Starts a server with a share. Also returns a sysfs file that is readable while its loop device exists.
 fn server_with_a_share() -> (Servers, File) {
     let mut servers = Servers::build(&Options { count: 1, libvirt: false }).unwrap();
     let server = servers.get("n1").unwrap();

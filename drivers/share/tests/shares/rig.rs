@@ -1,4 +1,4 @@
-//! Two nodes, a router that connects them, and heads.
+//! Test fixture: two nodes, a router that connects them, and volume frontends (heads).
 
 use std::{
     fs,
@@ -135,12 +135,12 @@ async fn relay_calls(mut client: UnixStream, mut server: TcpStream) -> io::Resul
     Ok(())
 }
 
-/// A relay to a head that passes so many writes, and then ends.
+/// A relay to a volume frontend that passes `writes` writes, and then disconnects.
 pub fn failing_head(server: &Server, mut writes: usize) -> Server {
     let (head, head_socket) =
         (server.head_socket.clone(), PathBuf::from(format!("/run/failing-{writes}.sock")));
     let listener = net::UnixListener::bind(&head_socket).unwrap();
-    // Returns `Ok` at the write that it does not pass.
+    // The relay returns `Ok` at the first write that it withholds.
     let mut relay = move |mut client: &net::UnixStream| -> io::Result<()> {
         let mut head = net::UnixStream::connect(&head)?;
         let (mut from, mut to) = (head.try_clone()?, client.try_clone()?);

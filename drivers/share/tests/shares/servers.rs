@@ -97,7 +97,7 @@ pub fn a_takeover_is_a_pause_and_loses_nothing(rig: &mut Rig) {
 pub fn a_frozen_head_is_left_by_force(rig: &mut Rig) {
     let old = rig.share(256);
     let dir = rig.mount(1, old.volume);
-    // Nothing that follows commits the journal for them.
+    // No later operation commits the journal for these changes.
     shell(&dir, "echo long > file; truncate -s 2 file; chmod 640 file");
     rig.signal_head(&old, Signal::STOP);
     let writer = Writer::start(dir.join("a"));
@@ -195,7 +195,7 @@ pub fn only_a_blank_volume_is_formatted(rig: &mut Rig) {
         assert!(read_start() == damaged);
     }
 
-    // What the kernel has marked as faulty is checked, and served again.
+    // A file system that the kernel has marked as faulty is checked, and served again.
     file.write_all_at(&intact, 0).unwrap();
     let path = image(server.volume).display().to_string();
     shell(
@@ -234,7 +234,7 @@ pub fn a_copy_of_a_share_is_served_beside_it(rig: &mut Rig) {
 pub fn an_export_that_ends_acknowledges_nothing(rig: &mut Rig) {
     let old = rig.share(32);
     let dir = rig.mount(0, old.volume);
-    // Has ext4 read all that the next one needs.
+    // The first `mkdir` makes ext4 cache all blocks that the second needs.
     fs::create_dir(dir.join("first")).unwrap();
     rig.signal_head(&old, Signal::STOP);
     let mut caller = Command::new("mkdir").arg(dir.join("second")).spawn().unwrap();
@@ -261,7 +261,7 @@ fn replace_each_process(rig: &mut Rig, signal: Signal) {
     let writer = Writer::start(dir.clone());
     let file = |name| format!("n0/server-{}/{name}", server.volume);
     let before = (pid(&file("ganesha")), rig.nodes[0].generation(server.volume));
-    // A new scpd finds everything.
+    // A new scpd adopts the running processes.
     rig.nodes[0] = rig::node(0);
     rig.serve(0, &server);
     rig.mount(0, server.volume);

@@ -1,4 +1,4 @@
-//! What the store needs of a file, and its two implementations: io_uring, and a thread pool for kernels that forbid io_uring.
+//! The store's file interface, and its two implementations: io_uring, and a thread pool where that is forbidden.
 
 mod ring;
 
@@ -25,7 +25,7 @@ pub enum Operation {
         offset: u64,
         buffer: Buffer,
     },
-    /// The range reads as zeros and takes no space. May fail as [`io::ErrorKind::Unsupported`].
+    /// Zeroes a range and frees its space. May fail as [`io::ErrorKind::Unsupported`].
     Punch {
         offset: u64,
         bytes: u64,
@@ -40,7 +40,7 @@ pub enum Operation {
 /// A disk. Operations that are in flight together complete in any order. A power cut keeps any subset of the
 /// sectors that were changed since the last sync.
 pub trait Disk {
-    /// Returns the operation's buffer, or an empty one.
+    /// Executes an operation, and returns its buffer, or an empty one.
     fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>>;
     fn length(&self) -> u64;
 
@@ -60,7 +60,7 @@ impl Engine {
         Ring::start().map(|ring| Self(Some(ring)))
     }
 
-    /// Tokio's threads for blocking calls.
+    /// Uses Tokio's thread pool for blocking calls.
     pub fn threads() -> Self {
         Self(None)
     }

@@ -43,7 +43,7 @@ pub(super) struct Ring {
 
 struct Driver {
     readiness: AsyncFd<OwnedFd>,
-    /// Taken only by `drop`.
+    /// The ring. It is `None` only during `drop`.
     uring: Option<IoUring>,
     in_flight: BTreeMap<u64, Job>,
     last: u64,
@@ -69,7 +69,7 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Returns the operation, and how many bytes were transferred.
+    /// Executes an operation, and returns it with the number of bytes transferred.
     pub(super) async fn run(&self, file: Arc<File>, operation: Operation) -> Outcome {
         let (done, outcome) = oneshot::channel();
         self.queue.borrow_mut().push_back(Job { file, operation, done });
@@ -133,7 +133,7 @@ impl Drop for Driver {
     /// they have completed.
     fn drop(&mut self) {
         let Some(mut uring) = self.uring.take().filter(|_| !self.in_flight.is_empty()) else { return };
-        // Leaked if no thread can be started.
+        // Leak the jobs if no thread can be started, because the kernel may still use their buffers.
         let mut in_flight = ManuallyDrop::new(std::mem::take(&mut self.in_flight));
         let _ = std::thread::Builder::new().spawn(move || {
             while !in_flight.is_empty() {

@@ -74,7 +74,7 @@ pub(super) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// An empty disk becomes a valid file with the first commit.
+    /// Starts a snapshot file on an empty disk. It becomes valid with the first commit.
     pub(super) fn new(number: u64, disk: Rc<dyn Disk>) -> Self {
         let (locks, committing, commits, requested, served, has_unsynced_data, has_ended) =
             Default::default();

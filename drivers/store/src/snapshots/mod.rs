@@ -98,7 +98,7 @@ fn is_permanent(error: &io::Error) -> bool {
 }
 
 impl Replica {
-    /// A replica with its durable snapshots. They are discarded if their file is missing or damaged.
+    /// Opens a replica with its durable snapshots, which are discarded if their file is missing or damaged.
     pub async fn open(store: Store, directory: Box<dyn SnapshotDirectory>) -> io::Result<Self> {
         let (number, mut snapshots) = (store.header().snapshot_file, Snapshots::default());
         if number != 0 {
@@ -229,7 +229,7 @@ impl Replica {
         file.scrub(self.store(), step).await
     }
 
-    /// Discards a file that has failed.
+    /// Returns the snapshot file, if any. A file that has failed is discarded instead.
     async fn usable_file(&self) -> io::Result<Option<Rc<SnapshotFile>>> {
         match self.snapshot_file() {
             Some(file) if file.has_ended.get() => {

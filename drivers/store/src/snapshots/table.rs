@@ -11,7 +11,7 @@ use crate::CHUNK_BYTES;
 pub(super) const RECORD_NUMBERS: usize = 5;
 pub(super) const SECTOR_RECORDS: usize = 12;
 pub(super) const PAGE_RECORDS: usize = 8 * SECTOR_RECORDS;
-/// The first serial. Later ones extend from it in both directions.
+/// The first snapshot serial. Later ones are assigned both above and below it.
 const FIRST_SERIAL: u64 = 1 << 48;
 
 /// The earlier contents of one chunk.

@@ -52,7 +52,7 @@ use crate::{
 /// for them.
 const CHECKPOINT_PAGES_MAX: usize = 32;
 
-/// One open file.
+/// The open file of one replica.
 pub struct Store {
     disk: Rc<dyn Disk>,
     image: Option<Rc<dyn Disk>>,
@@ -83,7 +83,7 @@ pub struct Store {
     /// How many blocks of a region are known to be damaged.
     damaged: RefCell<BTreeMap<u64, u64>>,
     repaired_blocks: Cell<u64>,
-    /// The value for the next write of the header.
+    /// The snapshot file's commit count, for the next write of the header.
     pub(crate) snapshot_commits: Cell<u64>,
     block_locks: Locks,
     region_locks: Locks,

@@ -55,7 +55,7 @@ pub(super) struct Region {
     /// The parts that are durably marked dirty, and so may be changed.
     marked: Cell<Summary>,
     dirty_since: Cell<u64>,
-    /// The dirty parts that have been verified since it was last clean.
+    /// The dirty parts that have been verified since the region was last clean.
     verified: Cell<Summary>,
     /// When the entire region was last verified.
     verified_at: Cell<Option<u64>>,
@@ -76,7 +76,7 @@ impl Region {
     }
 }
 
-/// The right to change a region's data and entries. The region stays dirty meanwhile.
+/// A guard that permits changing a region's data and entries. The region stays dirty while it is held.
 pub(super) struct Writer<'a> {
     store: &'a Store,
     region: &'a Region,
@@ -295,12 +295,12 @@ impl Store {
         Ok(pages)
     }
 
-    /// The right to change entries, and no data.
+    /// Returns a guard for changing the region's entries, but not its data.
     pub(super) async fn entry_writer<'a>(&'a self, region: &'a Region) -> io::Result<Writer<'a>> {
         self.mark(region, Summary::PARTLY_DIRTY).await
     }
 
-    /// The right to change these blocks of the region.
+    /// Returns a guard for changing these blocks of the region.
     pub(super) async fn writer<'a>(
         &'a self,
         region: &'a Region,

@@ -1,4 +1,4 @@
-//! Retains unverified blocks for a witness that is away, across restarts and further crashes.
+//! Retains unverified blocks, across restarts and crashes, while their witness (another replica) is unavailable.
 //!
 //! The witness lacks all later writes, so it may decide only about blocks that nobody has written or read since. While the header
 //! has a [`WitnessRecord`], the set of unverified blocks therefore only shrinks:

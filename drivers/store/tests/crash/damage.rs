@@ -69,14 +69,14 @@ fn one_bad_sector_of_metadata_loses_nothing_and_is_repaired() {
     let pages = [0, BLOCK, SMALL.header().entries_offset(0), SMALL.header().entries_offset(3)];
     let offsets = pages.into_iter().flat_map(|page| (page..page + BLOCK).step_by(SECTOR));
     for (offset, damage) in offsets.flat_map(|offset| damages.map(|damage| (offset, damage))) {
-        // The header of a closed file is rebuilt by its owner, and tested there.
+        // Do not restart after damage to the header: the file's owner rebuilds that, and has its own tests.
         for (image, restarts) in
             [(SMALL.image, false), (0, offset >= BLOCK), (SMALL.image, offset / BLOCK == 1)]
         {
             run(async {
                 let shape = Shape { image, ..ENCRYPTED };
                 let (disk, mut store) = written(shape).await;
-                // A dirty region, whose entries are outdated.
+                // Make a region dirty, so that its stored entries are outdated.
                 store.write(9 * BLOCK, filled(3, BLOCK)).await.unwrap();
                 store.flush().await.unwrap();
                 let expected = sectors(&store.read(0, SMALL.size as usize).await.unwrap());
@@ -97,7 +97,7 @@ fn one_bad_sector_of_metadata_loses_nothing_and_is_repaired() {
 fn damage_stays_known_through_power_cuts_until_the_block_is_overwritten() {
     run(async {
         let (disk, store) = written(SMALL).await;
-        // In a dirty region, whose checksums recovery computes again.
+        // Make the region dirty, so that recovery recomputes its checksums.
         store.write(0, filled(3, BLOCK)).await.unwrap();
         disk.flip(store.header().data_offset(3 * BLOCK + 7));
         disk.unreadable.borrow_mut().insert(store.header().data_offset(24 * BLOCK) / SECTOR as u64);
@@ -143,7 +143,7 @@ fn a_crash_does_not_hide_damage_in_a_region_that_is_always_written_to() {
 #[test]
 fn damage_in_what_is_dirty_is_found_before_a_crash_without_a_scrub() {
     let shape = Shape { size: 1024 * BLOCK, image: 0, region: 1024 * BLOCK, key: None };
-    // One dirty part, and a region that stays wholly dirty.
+    // The cases are one dirty part, and a region that stays wholly dirty.
     for (blocks, ticks) in [(1, 1), (64, 12)] {
         run(async {
             let (disk, store) = shape.create(1).await;
@@ -224,7 +224,7 @@ fn a_store_stops_when_an_earlier_header_is_put_back() {
 fn digests_differ_only_where_contents_differ() {
     run(async {
         let ((disk, one), (_, other)) = (written(ENCRYPTED).await, written(ENCRYPTED).await);
-        // The same contents in another way, other contents, and damage.
+        // Make the replicas differ in three ways: equal contents written differently, other contents, and damage.
         other.write(6 * BLOCK, filled(0, BLOCK)).await.unwrap();
         other.write(30 * BLOCK, filled(0, BLOCK)).await.unwrap();
         other.write(13 * BLOCK, filled(9, 512)).await.unwrap();

@@ -17,7 +17,7 @@ use scp_store::{
 
 pub const SECTOR: usize = 512;
 
-/// SplitMix64.
+/// A SplitMix64 random number generator.
 pub struct Random(pub Cell<u64>);
 
 impl Random {
@@ -33,7 +33,7 @@ impl Random {
     }
 }
 
-/// None: zeros.
+/// A sector's contents; `None` means zeros.
 type Sector = Option<Rc<[u8]>>;
 
 #[derive(Clone, Default)]
@@ -57,13 +57,13 @@ enum Change {
     Length(u64),
 }
 
-/// Is called after each operation but a read has taken effect, before the store learns of that.
+/// A callback that runs after each operation except a read takes effect, before the store gets the result.
 pub type Observer = Box<dyn Fn(&SimDisk)>;
 
 pub struct SimDisk {
     durable: RefCell<Contents>,
     visible: RefCell<Contents>,
-    /// With the number of the operation that made each.
+    /// The unsynced changes, each with the number of its operation.
     unsynced: RefCell<Vec<(u64, Change)>>,
     operations: Cell<u64>,
     random: Random,

@@ -1,4 +1,4 @@
-//! Both engines, on real files.
+//! Tests of both I/O engines on real files.
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path, rc::Rc};
 
@@ -27,7 +27,7 @@ async fn exercise(engine: Engine) {
         Store::open(disk(&file, &engine), Some(disk(&image, &engine)), ENCRYPTED.cipher()).await.unwrap()
     };
     let store = open().await;
-    // More than the ring holds, across the boundary of two groups.
+    // Issue more writes than the ring holds, across the boundary of two groups of regions.
     let writes = (0..512).map(|at| store.write(511 * MIB + at * BLOCK, filled(1, BLOCK)));
     assert!(join_all(writes).await.iter().all(Result::is_ok));
     store.write(512, filled(2, 512)).await.unwrap();

@@ -22,7 +22,7 @@ const BLOCK: u64 = 4096;
 #[derive(Debug, Clone, Copy)]
 struct Shape {
     size: u64,
-    /// It may end within a block.
+    /// The image's size in bytes. The image may end within a block.
     image: u64,
     region: u64,
     key: Option<u8>,
@@ -31,7 +31,7 @@ struct Shape {
 /// Four regions of eight blocks; the image ends in the third.
 const SMALL: Shape = Shape { size: 32 * BLOCK, image: 19 * BLOCK + 1024, region: 8 * BLOCK, key: None };
 const ENCRYPTED: Shape = Shape { key: Some(7), ..SMALL };
-/// Every byte of the image.
+/// The byte with which the image is filled.
 const IMAGE: u8 = 0xee;
 
 impl Shape {
@@ -61,7 +61,7 @@ fn filled(byte: u8, bytes: u64) -> Buffer {
     buffer
 }
 
-/// The byte of which each sector consists.
+/// Returns each sector's fill byte.
 fn sectors(bytes: &[u8]) -> Vec<u8> {
     let byte = |sector: &[u8]| {
         assert!(sector[1..] == sector[..SECTOR - 1], "a sector has bytes that nobody wrote");

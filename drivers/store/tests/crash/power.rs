@@ -16,12 +16,12 @@ use crate::{
     filled, run, sectors,
 };
 
-/// Clients that run at the same time. They share blocks, but no sectors.
+/// Number of concurrent clients. They share blocks, but no sectors.
 const CLIENTS: u64 = 3;
 
-/// What each sector may contain.
+/// A model of the contents that each sector may have.
 struct Model {
-    /// Its versions, from the last flushed one on. Each has the time at which its write succeeded.
+    /// Each sector's versions, from the last flushed one on, with the times at which their writes succeeded.
     versions: RefCell<Vec<Vec<(u8, u64)>>>,
     busy: RefCell<Vec<Range<usize>>>,
     clock: Cell<u64>,
@@ -45,14 +45,14 @@ impl Model {
         self.clock.replace(self.clock.get() + 1) + 1
     }
 
-    /// Drops the versions that a write replaced which had succeeded before `moment`.
+    /// Drops the versions that were replaced by a write that succeeded before `moment`.
     fn flushed(&self, moment: u64) {
         for versions in self.versions.borrow_mut().iter_mut() {
             versions.drain(..versions.iter().rposition(|(_, done)| *done < moment).unwrap_or(0));
         }
     }
 
-    /// While the power is on, a sector has its last successful write, or a later one that failed.
+    /// Checks a read without a power cut: a sector has its last successful write, or a later failed one.
     fn check_read(&self, first: usize, found: &[u8]) {
         for (byte, versions) in sectors(found).into_iter().zip(&self.versions.borrow()[first..]) {
             let last = versions.iter().rposition(|(_, done)| *done < u64::MAX).unwrap_or(0);
@@ -76,7 +76,7 @@ impl Model {
     }
 }
 
-/// Opens the disk after a power cut. What recovery shows once must stay, also if the power fails again while it is stored.
+/// Checks the disk after a power cut. Recovered contents must not change, even after a cut during recovery.
 async fn check_power_cut(shape: Shape, model: &Model, disk: &SimDisk, seed: u64) -> Result<(), String> {
     let disk = disk.after_power_cut(seed);
     let store = shape.open(disk.clone()).await.map_err(|error| error.to_string())?;
@@ -154,7 +154,7 @@ async fn client(shape: Shape, store: &Store, model: &Model, random: Random) {
     }
 }
 
-/// Returns the number of power cuts, and what they broke.
+/// Runs a random workload. Returns the number of power cuts, and the violations found.
 fn workload(shape: Shape, seed: u64, prepare: impl FnOnce(&SimDisk)) -> (u64, Vec<String>) {
     let ((disk, store), model) = (run(shape.create(seed)), Rc::new(Model::new(shape)));
     let outcome = Rc::new(RefCell::new((0, Vec::new())));
@@ -181,7 +181,7 @@ fn workload(shape: Shape, seed: u64, prepare: impl FnOnce(&SimDisk)) -> (u64, Ve
     outcome.take()
 }
 
-/// `SCP_STORE_SEEDS` multiplies the number of workloads.
+/// The seeds of `count` workloads. `SCP_STORE_SEEDS` multiplies their number.
 fn seeds(count: u64) -> Range<u64> {
     0..count * std::env::var("SCP_STORE_SEEDS").map_or(1, |it| it.parse().expect("it is a number"))
 }

@@ -28,7 +28,7 @@ const SLOTS: u64 = RECORDS + (1 << 20);
 
 struct Server {
     live: Rc<SimDisk>,
-    /// It stays after its removal, as it may after a power cut.
+    /// The snapshot file's disk. It stays after its removal, as it may after a power cut.
     file: RefCell<Rc<SimDisk>>,
     /// The sectors of each snapshot, and whether it must exist.
     model: RefCell<BTreeMap<u128, (Vec<u8>, bool)>>,
@@ -90,7 +90,7 @@ impl Server {
         Self::open(self.live.after_power_cut(seed), self.file().after_power_cut(seed + 1), seed).await.1
     }
 
-    /// Some of the recovered replicas are used before they are compared.
+    /// Simulates a power cut, and compares the recovered replica with the model, sometimes after using it.
     async fn check_power_cut(&self) {
         let replica = self.after_power_cut().await;
         if self.random.below(4) == 0 {
@@ -143,7 +143,7 @@ impl Server {
         self.model.borrow_mut().remove(&id);
     }
 
-    /// Concurrent writes and trims, without a flush.
+    /// Issues concurrent writes and trims, without a flush.
     async fn write(&self, replica: &Replica) {
         let step = async |_: u32| {
             let bytes = (1 + self.random.below(24)) * 512;
@@ -199,7 +199,7 @@ fn snapshots_survive_a_power_cut_at_every_step_of_take_write_receive_and_remove(
 
 #[test]
 fn a_full_disk_discards_snapshots_durably_and_the_write_succeeds() {
-    // The operations of a save: the data, a read of the header, a sync, two writes, a sync. None: the store's write fails.
+    // A save is: data, header read, sync, two writes, sync. The number fails one; `None` fails the store's write.
     for failing in [Some(0), Some(2), Some(3), Some(4), Some(5), None] {
         run(async {
             let (server, replica) = Server::new(1).await;

@@ -16,10 +16,10 @@ use crate::{
 const BLOCKS: u64 = 45;
 const RECORD: WitnessRecord = [7; 12];
 
-/// The bytes of which each block's sectors may consist: the last flushed version, and later ones.
+/// The allowed fill bytes of each block's sectors: the last flushed version, and later ones.
 type Versions = Vec<Vec<u8>>;
 
-/// What a head does.
+/// Resolves the store's unverified blocks against a witness, as a volume frontend does.
 async fn settle(store: &Store, witness: &Store) {
     let mut own = store.entries(0, BLOCKS as usize).await.unwrap();
     for offset in contradicted(0, &mut own, &witness.entries(0, BLOCKS as usize).await.unwrap()) {
@@ -45,14 +45,14 @@ async fn wrong_blocks(store: &Store, versions: &Versions) -> Vec<u64> {
     wrong
 }
 
-/// Returns whether the source alone would have had wrong contents.
+/// Checks a power cut on both replicas. Returns whether the source alone would have had wrong contents.
 async fn cut(shape: Shape, disks: &[Rc<SimDisk>; 2], versions: Versions, seed: u64) -> bool {
     let (disk, other) = (disks[0].after_power_cut(seed), disks[1].after_power_cut(!seed));
     let witness = Rc::new(shape.open(other).await.unwrap());
     let source = shape.open(disk.clone()).await.unwrap();
     let was_wrong = !wrong_blocks(&source, &versions).await.is_empty();
     if seed.is_multiple_of(4) {
-        // A second power cut at every operation of the recovery and the settlement.
+        // Cut the power again at every operation of the recovery and of `settle`.
         let (witness, versions) = (witness.clone(), versions.clone());
         disk.observer.replace(Some(Box::new(move |disk| {
             let source = run(shape.open(disk.after_power_cut(seed + disk.operations()))).unwrap();
@@ -107,7 +107,7 @@ async fn history(shape: Shape) -> (u64, u64) {
         write(block, count, byte).await;
     }
     checkpoint().await;
-    // In a block that was written while its part has been dirty.
+    // Damage a block that was written since its part became dirty.
     one.flip(position(2));
     // The whole region becomes dirty.
     for (block, count, byte) in [(4, 1, 3), (11, 28, 3), (0, 2, 0), (9, 4, 4)] {
@@ -166,7 +166,7 @@ async fn contents(store: &Store, block: u64) -> Vec<u8> {
 async fn absence(shape: Shape) -> u64 {
     let (disk, witness) = after_first_cut(shape).await;
     let source = shape.open(disk.clone()).await.unwrap();
-    // What each block must contain once the witness has returned. None: it is being changed.
+    // Each block's expected contents once the witness has returned; `None` while it is being changed.
     let expected = Rc::new(RefCell::new(vec![Some(vec![1; BLOCK as usize]); 12]));
     let read = async |block: u64| {
         expected.borrow_mut()[block as usize] = None;
@@ -206,7 +206,7 @@ async fn absence(shape: Shape) -> u64 {
         }
     })));
     source.record_witnesses(RECORD).await.unwrap();
-    // First, so that no flush for another block stores these entries.
+    // Write these blocks first, so that no flush for another block stores their entries.
     write(9, vec![2; BLOCK as usize]).await;
     write(10, vec![0; BLOCK as usize]).await;
     read(2).await;
@@ -235,7 +235,7 @@ fn a_block_that_has_changed_under_a_record_never_becomes_unverified_again() {
         let store = shape.open(disk.clone()).await.unwrap();
         store.record_witnesses(RECORD).await.unwrap();
         let old = store.read(0, BLOCK as usize).await.unwrap();
-        // Like a write that a crash has interrupted.
+        // Flip a bit, which looks like a write that a crash has interrupted.
         disk.flip(store.header().data_offset(0));
         let store = shape.open(disk.clone()).await.unwrap();
         store.write(0, old).await.unwrap();

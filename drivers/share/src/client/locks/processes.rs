@@ -34,7 +34,7 @@ impl Processes {
     }
 }
 
-/// Returns `None` for a kernel thread, whose group 0 rustix's `getpgid` cannot return.
+/// A process's group. `None` for a kernel thread, whose group 0 rustix's `getpgid` cannot return.
 fn group_of(pid: Pid) -> Option<Pid> {
     // The group is field 5. The second field, in parentheses, may contain spaces.
     let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;

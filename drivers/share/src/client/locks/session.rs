@@ -64,7 +64,7 @@ impl Session {
         }
     }
 
-    /// Fails unless all operations succeed.
+    /// Makes a call, and fails unless all its operations succeed.
     pub async fn call(&mut self, operations: Operations) -> Result<Results, Failure> {
         let results = self.attempt(operations).await?;
         if results.status == OK { Ok(results) } else { Err(Failure::Status(results.status)) }

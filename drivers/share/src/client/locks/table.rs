@@ -158,7 +158,7 @@ impl Table {
         self.holders.get(&(inode, owner)).is_some_and(Holder::has_locks)
     }
 
-    /// Whether the lock's owner shares a part of its range.
+    /// Whether the lock's owner already holds a shared lock on part of its range.
     pub fn has_shared(&self, lock: Lock) -> bool {
         let mut held = self.holders.get(&(lock.inode, lock.owner)).into_iter().flat_map(|it| &it.ranges.0);
         held.any(|(it, kind)| {
@@ -166,7 +166,7 @@ impl Table {
         })
     }
 
-    /// The owners of a file, each with the descriptor through which it last locked.
+    /// The owners of a file's locks, each with the descriptor through which it last locked.
     pub fn owners(&self, inode: u64) -> Vec<(u64, u64)> {
         self.holders.range((inode, 0)..=(inode, u64::MAX)).map(|(key, it)| (key.1, it.descriptor)).collect()
     }

@@ -85,7 +85,7 @@ impl Operations {
     }
 
     pub fn create_session(client: u64, sequence: u32) -> Self {
-        // Padding, sizes of a request, a reply and a cached reply, operations, slots, no RDMA.
+        // Channel attributes: padding; sizes of request, reply and cached reply; operations; slots; no RDMA.
         let channel = [0, TRANSFER_BYTES_MAX + 4096, 4096, 4096, 8, 1, 0];
         let without_callbacks = [0x4000_0000, 1, 0];
         let start = Self::default().operation(43).long(client).words(&[sequence, 0]);
@@ -122,7 +122,7 @@ impl Operations {
         self.operation(4).words(&[0]).fixed(open)
     }
 
-    /// To be followed by [`Self::by_new`] or [`Self::by_known`].
+    /// Starts a LOCK operation, which [`Self::by_new`] or [`Self::by_known`] must complete.
     pub fn lock(self, range: Range, kind: Kind, reclaims: bool) -> Self {
         self.operation(12).words(&[kind_number(kind), reclaims.into()]).range(range)
     }

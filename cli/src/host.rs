@@ -11,16 +11,17 @@ use std::{
 
 use async_trait::async_trait;
 use scp_client::{client::Client, v1::Node};
+use scp_host::program::{Limit, blocking};
 use scp_workflow::{
     Host,
-    job::{Context, Input, Job, Outcome},
+    job::{Context, Input, Job, Outcome, SILENCE_MAX},
     restart::{NodeRestart, Reboot},
 };
 
 use crate::{
     app::App,
     commands::{tunnel::Tunnel, workflow},
-    error::Result,
+    error::{CliError, Result},
     files,
     output::{Out, clean},
 };
@@ -70,7 +71,17 @@ impl Host for App {
         }
         let database = job.login().map(|it| it.id.clone()).unwrap_or_default();
         let traffic = if job.has_input() { Traffic::Import } else { Traffic::Any };
-        through_tunnel(&database, traffic, file, self, move |context| job.run(context)).await
+        let limit = Limit::Stall(SILENCE_MAX.max(App::wait_limit(self)));
+        through_tunnel(&database, traffic, file, self, move |context| run_limited(&job, context, limit)).await
+    }
+}
+
+fn run_limited(job: &Job, context: &dyn Context, limit: Limit) -> Result<Outcome> {
+    match blocking::with_limit(limit, || job.run(context)) {
+        // Keep the job's reasons, which state how much was imported.
+        (Err(error), Some(killed)) => Err(CliError { what: killed.to_string(), ..error }
+            .remedy("check whether another session holds a lock. For a slower statement, add --timeout 24h")),
+        (outcome, _) => outcome,
     }
 }
 

@@ -47,7 +47,7 @@ pub async fn output(command: &mut Command, limit: Limit) -> io::Result<Output> {
 
 /// Waits for a program, and captures those of its outputs that are pipes.
 pub async fn wait(child: Child, limit: Limit) -> io::Result<Output> {
-    let mut watch = Watch::new(child.id().unwrap_or_default(), limit);
+    let mut watch = Watch::new(Children::Only(child.id().unwrap_or_default()), limit);
     let mut ended = std::pin::pin!(child.wait_with_output());
     loop {
         match tokio::time::timeout(limit.period(), &mut ended).await {
@@ -66,7 +66,7 @@ pub mod blocking {
         sync::mpsc::{self, RecvTimeoutError},
     };
 
-    use super::{Limit, Watch, text};
+    use super::{Children, Limit, Process, Watch, text};
 
     pub fn run(command: &mut Command) -> io::Result<String> {
         let result = output(command, Limit::PROGRESS);
@@ -78,7 +78,7 @@ pub mod blocking {
     }
 
     pub fn wait(child: Child, limit: Limit) -> io::Result<Output> {
-        let mut watch = Watch::new(child.id(), limit);
+        let mut watch = Watch::new(Children::Only(child.id()), limit);
         let (done, ended) = mpsc::channel();
         std::thread::Builder::new().spawn(move || drop(done.send(child.wait_with_output())))?;
         loop {
@@ -88,6 +88,31 @@ pub mod blocking {
                 Err(error @ RecvTimeoutError::Disconnected) => return Err(io::Error::other(error)),
             }
         }
+    }
+
+    /// Runs `work`, which starts programs itself and blocks on their pipes. The limit applies jointly to all
+    /// programs that this process starts meanwhile, so a daemon must not use it. Returns the result of `work`,
+    /// and the reason if programs were killed.
+    pub fn with_limit<T>(limit: Limit, work: impl FnOnce() -> T) -> (T, Option<io::Error>) {
+        // A process can inherit children from its shell, as with `2> >(tee log)`.
+        let earlier = Process::family(&Children::Except(Vec::new())).iter().map(|it| it.pid).collect();
+        let mut watch = Watch::new(Children::Except(earlier), limit);
+        std::thread::scope(|scope| {
+            let (running, ended) = mpsc::channel::<()>();
+            let watcher = scope.spawn(move || {
+                let mut killed: Option<io::Error> = None;
+                // Keep watching after a kill, because `work` may start further programs to clean up.
+                while ended.recv_timeout(limit.period()) == Err(RecvTimeoutError::Timeout) {
+                    if let Err(error) = watch.end_period() {
+                        killed = killed.or(Some(error));
+                    }
+                }
+                killed
+            });
+            let result = work();
+            drop(running);
+            (result, watcher.join().expect("watching does not panic"))
+        })
     }
 }
 
@@ -144,14 +169,15 @@ impl Process {
         Work { bytes, ticks: self.ticks }
     }
 
-    /// Returns a child of this process, followed by its descendants. Empty if the child was reaped, because
+    /// Returns children of this process, followed by their descendants. A reaped child is left out, because
     /// its pid may have been reused.
-    fn family(child: u32) -> Vec<Self> {
+    fn family(children: &Children) -> Vec<Self> {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let mut others: Vec<Self> =
             entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?)).collect();
-        let mut family: Vec<Self> =
-            others.extract_if(.., |it| it.pid == child && it.parent == std::process::id()).collect();
+        let mut family: Vec<Self> = others
+            .extract_if(.., |it| children.contains(it.pid) && it.parent == std::process::id())
+            .collect();
         let mut next = 0;
         while let Some(parent) = family.get(next).map(|it| it.pid) {
             family.extend(others.extract_if(.., |it| it.parent == parent));
@@ -161,8 +187,23 @@ impl Process {
     }
 }
 
+/// Selects children of this process by pid.
+enum Children {
+    Only(u32),
+    Except(Vec<u32>),
+}
+
+impl Children {
+    fn contains(&self, pid: u32) -> bool {
+        match self {
+            Self::Only(child) => *child == pid,
+            Self::Except(others) => !others.contains(&pid),
+        }
+    }
+}
+
 struct Watch {
-    pid: u32,
+    children: Children,
     limit: Limit,
     /// The work of each process at the end of the last period. Most programs end within the first, and are never examined.
     before: Vec<Work>,
@@ -170,13 +211,16 @@ struct Watch {
 }
 
 impl Watch {
-    fn new(pid: u32, limit: Limit) -> Self {
-        Self { pid, limit, before: Vec::new(), disk_waits: 0 }
+    fn new(children: Children, limit: Limit) -> Self {
+        Self { children, limit, before: Vec::new(), disk_waits: 0 }
     }
 
     /// Kills the program if it has reached its limit.
     fn end_period(&mut self) -> io::Result<()> {
-        let family = Process::family(self.pid);
+        let family = Process::family(&self.children);
+        if family.is_empty() && matches!(self.children, Children::Except(_)) {
+            return Ok(());
+        }
         let limit = self.limit;
         let why = match limit {
             Limit::Stall(_) if self.is_working(&family) => return Ok(()),

@@ -1,7 +1,7 @@
 //! Serves the requests of a [sandboxed job](scp_workflow::job::sandboxed). A dump can take over its client program, so the job gets
 //! only its own file and its own database or share.
 
-use std::{io, sync::OnceLock, time::Duration};
+use std::{io, sync::OnceLock};
 
 use futures::{StreamExt, TryStreamExt, stream::FuturesUnordered};
 use scp_cluster::{ByteStream, Consistency, Duplex, JobConnections};
@@ -14,7 +14,7 @@ use scp_model::{
 use scp_workflow::{
     Error, Exit, Result,
     job::{
-        Job, Outcome,
+        Job, Outcome, SILENCE_MAX,
         sandboxed::{Ask, Order},
     },
 };
@@ -38,9 +38,6 @@ use crate::{
 const ASK_BYTES_MAX: u64 = 64 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
 const CONNECTIONS_MAX: usize = 16;
-/// A job that transfers nothing for this long is hung, or waits for a lock. The limit is high because
-/// building a large index can take hours.
-const SILENCE_MAX: Duration = Duration::from_secs(6 * 3600);
 
 type Connection = BufReader<Box<dyn Duplex>>;
 

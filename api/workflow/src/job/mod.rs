@@ -8,6 +8,7 @@ use std::{
     io::{self, Read, Seek},
     path::Path,
     process::Stdio,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,10 @@ use crate::{
     Result,
     dump::{self, Login, Target},
 };
+
+/// A job that transfers nothing for this long is hung, or waits for a lock. The limit is high because
+/// building a large index can take hours.
+pub const SILENCE_MAX: Duration = Duration::from_secs(6 * 3600);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {

@@ -14,6 +14,7 @@ use scp_client::{
     signed::{self, Said},
     v1,
 };
+use scp_host::program::{Limit, blocking::with_limit};
 use scp_model::image::IMAGE_BYTES_MAX;
 use scp_package::dump::{self, DumpError, Engine};
 
@@ -202,7 +203,12 @@ fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
         Item::Dump(it, _) => {
             let engine = if it.spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres };
             let options = dump::Options { engine, only: None, is_edited: false };
-            dump::translate(path, &options, &mut io::sink()).map(drop).map_err(|error| match error {
+            let (checked, killed) =
+                with_limit(Limit::PROGRESS, || dump::translate(path, &options, &mut io::sink()));
+            if let Some(error) = killed {
+                return Err(error);
+            }
+            checked.map(drop).map_err(|error| match error {
                 DumpError::Command { line, name } => {
                     io::Error::other(format!("line {line} has the client command {name}"))
                 }

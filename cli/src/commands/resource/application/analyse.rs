@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_host::program::{Limit, blocking::with_limit};
 use scp_package::{
     BadLinks, ErrorKind, Prepared, Request, Settings,
     advisor::{self, Analysis, Dump, Member, Plan, Skipped, Survey},
@@ -143,9 +144,14 @@ fn scan(path: &Path) -> Result<Dump> {
     let (file, _temporary) = files::whole(path)?;
     let name = files::shown(path);
     // Only the archives of pg_dump depend on the engine.
-    let scanned = dump::unpack(&file, dump::Engine::Postgres, &mut |sql| {
-        Dump::scan(&name, sql).map_err(DumpError::Read)
+    let (scanned, killed) = with_limit(Limit::PROGRESS, || {
+        dump::unpack(&file, dump::Engine::Postgres, &mut |sql| {
+            Dump::scan(&name, sql).map_err(DumpError::Read)
+        })
     });
+    if let Some(error) = killed {
+        return Err(CliError::file(path, &error).remedy("check the disk that holds the dump"));
+    }
     scanned.map_err(|error| match error {
         DumpError::Read(error) if error.raw_os_error().is_some() => CliError::file(path, &error),
         DumpError::Read(error) => CliError::failed(format!("{name} is truncated or damaged: {error}"))

@@ -1,4 +1,4 @@
-//! Tests of `init`, `join` and `leave`, as run by root, against a mock `scpd` on its socket.
+//! Tests of `init`, `join`, `leave` and `db restore`, as run by root, against a mock `scpd` on its socket.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
@@ -14,7 +14,7 @@ use std::{
 
 use axum::{
     Json, Router,
-    http::{StatusCode, header},
+    http::{StatusCode, Uri, header},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -370,4 +370,39 @@ fn a_disk_that_is_slow_to_format_is_waited_for() {
     );
     let said = place.over_socket("storage add n1 /dev/sdb --yes").ok();
     assert!(said.err.contains("ata-1 holds volumes of n1"), "{said:?}");
+}
+
+fn failing_database(message: &str) -> Value {
+    let time = "2026-11-24T03:00:00.000Z";
+    json!({
+        "id": "d1", "name": "shop", "generation": 1, "created_at": time, "engine": "postgres",
+        "wanted_members": 1, "ready": false, "vcpus": 1, "memory_mib": 512, "storage_mib": 512,
+        "durability": "local", "dns_name": "shop", "addresses": [], "port": 1, "read_port": 2,
+        "users": [], "databases": [],
+        "members": [{ "node": { "id": "a1", "name": "n1" }, "phase": "failing", "since": time,
+                      "confirmed": false, "up": true, "message": message }],
+    })
+}
+
+#[test]
+fn a_refused_restore_deletes_its_new_database_and_a_slow_one_does_not() {
+    let refused = "the restore is refused: a gap. Delete this database, and restore the nearest moment";
+    for (message, timeout, code) in [(refused, 60, 1), ("waiting for the log", 3, 7)] {
+        let (place, calls) = (TestHome::new(), Arc::new(Mutex::new(Vec::<String>::new())));
+        let (created, deleted) = (calls.clone(), calls.clone());
+        let create = post(async move |Json(order): Json<Value>| {
+            created.lock().unwrap().push(order["id"].as_str().unwrap().to_owned());
+            Json(failing_database(message))
+        });
+        let one = get(async move || Json(failing_database(message))).delete(async move |uri: Uri| {
+            deleted.lock().unwrap().push(uri.to_string());
+            StatusCode::NO_CONTENT
+        });
+        serve(&place.socket(), Router::new().route("/v1/databases", create).route("/v1/databases/{id}", one));
+        let told = place.over_socket(&format!("db restore shop --wait --timeout {timeout}")).failed(code);
+        let calls = calls.lock().unwrap();
+        let purge = format!("/v1/databases/{}?purge=true", calls[0]);
+        assert_eq!(calls.get(1), (message == refused).then_some(&purge));
+        assert_eq!(told.err.contains("the new database was deleted"), message == refused, "{told:#?}");
+    }
 }

@@ -1,6 +1,7 @@
 //! Commands for database backups and restores.
 
 use scp_client::v1::{Database, DatabaseChange, DatabaseCreate, Time};
+use scp_model::database::fetched::RESTORE_REFUSED;
 
 use super::{create, find, new_password};
 use crate::{
@@ -45,8 +46,9 @@ pub(super) async fn restore(
         (Some(None), Some(last)) => Some(last.at),
         (aside, _) => aside.flatten(),
     };
+    let id = uuid::Uuid::now_v7().to_string();
     let order = DatabaseCreate {
-        id: Some(uuid::Uuid::now_v7().to_string()),
+        id: Some(id.clone()),
         name: new,
         project: app.project(),
         engine: spec.engine.clone(),
@@ -60,5 +62,14 @@ pub(super) async fn restore(
         storage_mib,
         ..DatabaseCreate::default()
     };
-    create(order, false, app).await
+    let Err(error) = create(order, false, app).await else { return Ok(()) };
+    // A database whose primary has refused the restore holds no data. If it cannot be deleted, the error
+    // already tells the user to do that.
+    if error.what.starts_with(RESTORE_REFUSED)
+        && let Some((why, next)) = error.what.split_once(". Delete this database, and ")
+        && app.client().await?.delete_for_good("databases", &id).await.is_ok()
+    {
+        return Err(CliError::failed(why).because("the new database was deleted").remedy(next));
+    }
+    Err(error)
 }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::v1::{BackupTargetAddress, Time};
 
-/// Where `scpd` listens for its server's root, unless configured otherwise.
+/// Default path of the Unix socket on which `scpd` serves the local root user.
 pub const SOCKET_PATH: &str = "/run/scp/scpd.sock";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ pub struct LocalBeginAgain {
     pub passphrase: Option<String>,
     pub node_name: Option<String>,
     pub zone: Option<String>,
-    /// Opens the encryption keys in the backup.
+    /// The recovery code, which decrypts the encryption keys in the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_code: Option<String>,
     /// Without a recovery code: the city continues without the encryption keys in the backup.
@@ -116,11 +116,11 @@ pub struct LocalBegunAgain {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalRebuild {
-    /// If `None`, a partner city's export follows.
+    /// The backup target's address. If `None`, a partner city's export follows in the request body.
     pub address: Option<BackupTargetAddress>,
     pub recovery_code: String,
     pub to: Option<Time>,
-    /// Ignores what the target has received later, by its own clock.
+    /// If set, backups that the target received after this time, by its own clock, are ignored.
     pub as_of: Option<Time>,
     pub is_rehearsal: bool,
     pub node_name: Option<String>,

@@ -153,7 +153,7 @@ fn former_authorities(trusted: &str) -> impl Iterator<Item = (Time, String)> {
     })
 }
 
-/// The content of a document, for a caller that has somebody else verify it.
+/// Parses a document without checking its signature. The caller must have it verified elsewhere.
 pub fn unverified(text: &str) -> Option<Said> {
     Said::read(text.split_once(CERTIFICATE)?.0)
 }

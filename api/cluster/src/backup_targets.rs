@@ -1,4 +1,4 @@
-//! What the API and a node exchange about backup targets.
+//! Types that the API and a node exchange about backup targets.
 
 use scp_model::{
     Digest, Name, RequestId, ResourceId, Subject,
@@ -38,9 +38,9 @@ pub struct TargetFindings {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupProgress {
-    /// During maintenance: the repository's project, or the city.
+    /// The object being processed. During maintenance, it is the repository's project or the city.
     pub item: Subject,
-    /// Keeps changing as long as the work advances.
+    /// Bytes processed. The value keeps changing as long as the work advances.
     pub done_bytes: u64,
     /// Total bytes; 0 if unknown.
     pub total_bytes: u64,

@@ -26,7 +26,7 @@ use crate::{CityQuestion, Cluster, ClusterError, Consistency, audit::AuditSearch
 pub const PATH: &str = "/audit-hash";
 const ANSWER_BYTES_MAX: usize = 4 << 10;
 
-/// The signed answer to a partner that holds this hash.
+/// Builds the signed statement for a partner city that holds this hash of the audit log.
 pub async fn statement(
     cluster: &dyn Cluster,
     id: ResourceId,

@@ -20,9 +20,9 @@ pub struct OpenFolder {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenedFolder {
     pub repository: Digest,
-    /// Empty if `wrapped_key` is set.
+    /// The folder's key; empty if `wrapped_key` is set.
     pub key: String,
-    /// Set in a city with encryption.
+    /// The folder's wrapped key, in a city with encryption.
     pub wrapped_key: Option<scp_model::keys::Wrapped>,
 }
 

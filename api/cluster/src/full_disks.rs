@@ -1,4 +1,4 @@
-//! How full disks really are, from what their nodes gossip.
+//! Actual disk usage, computed from the nodes' gossip.
 
 use std::collections::BTreeMap;
 

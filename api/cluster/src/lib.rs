@@ -157,7 +157,7 @@ pub struct Standing {
     pub failing_services: Vec<ServiceHealth>,
     #[serde(default, with = "Since::<3>")]
     pub keys: KeyStanding,
-    /// Reported by the leader: the treaties whose cities it cannot reach.
+    /// Links to unreachable partner cities, by treaty. Only the leader reports them.
     #[serde(default, with = "Since::<3>")]
     pub cut_links: BTreeMap<ResourceId, CutLink>,
 }
@@ -334,7 +334,7 @@ pub type ByteStream = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>
 pub trait Duplex: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// What a join token carries beside its secret.
+/// The contents of a join token other than its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinHint {
     /// SHA-256 of the authority's certificate (DER).

@@ -71,7 +71,7 @@ mod tests {
         assert_eq!((problem.code.as_str(), problem.detail.as_str()), ("level_too_low", told));
         let remedy = problem.remedy.expect("it can be fixed");
         assert!(remedy.contains("then on each: systemctl restart scpd"), "{remedy}");
-        // Nobody is behind: the leader is just about to raise it.
+        // No server runs an old release: the leader is about to raise the format level.
         let problem = Problem::from(ClusterError::LevelTooLow { needed, level, behind: vec![] });
         assert!(problem.remedy.expect("it can be fixed").starts_with("Repeat it in a second"));
     }

@@ -147,11 +147,11 @@ requests! {
         [15] Reboot { vms: LeftVms } -> Result<(), String>;
         /// Compares the node's audit log with what was applied.
         [17] CheckAudit {} -> AuditCheck;
-        /// The server's disks, with what is on them.
+        /// Lists the server's disks and their contents.
         [20] ListDevices {} -> Result<Vec<Device>, String>;
         /// Formats an unused disk for volumes. A disk that already holds volumes keeps its existing id.
         [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
-        /// Why a database's backups cannot restore a moment, if the names of their files show that.
+        /// Returns why a database cannot be restored to a point in time, if its backups' file names show that.
         [27] CheckRestore { of: ResourceId, period: Period, to: Option<scp_model::Timestamp> } -> Option<String>;
         /// Returns the log lines that the node has for an application or a load balancer.
         [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;

@@ -1,4 +1,4 @@
-//! What the API needs from its node, as one trait for each subject.
+//! The node's interface to the API, as one trait per subject area.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -127,7 +127,7 @@ pub trait Credentials: Send + Sync + 'static {
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String;
 }
 
-/// The bytes of images, volumes and backups.
+/// Access to the data of images, volumes and backups.
 #[async_trait]
 pub trait Storage: Send + Sync + 'static {
     /// Receives an image's data on this node: verifies it, splits it into chunks and stores it on disk.
@@ -204,7 +204,7 @@ pub trait Connections: Send + Sync + 'static {
     async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a connection to a database's primary, wherever it is.
     async fn connect_database(&self, database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError>;
-    /// Opens the terminal of a task that waits for one.
+    /// Attaches to the terminal of a task that is waiting for a client.
     async fn terminal(&self, node: NodeId, instance: InstanceKey) -> Result<Box<dyn Duplex>, ClusterError>;
 }
 

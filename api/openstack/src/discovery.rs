@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{Cloud, Origin, Service, ok, reply};
 
-/// A fixed date. Clients require one, and do not interpret it.
+/// The `updated` date of every version. Clients require one, and do not interpret it.
 const UPDATED: &str = "2026-01-01T00:00:00Z";
 
 #[derive(Clone, Copy)]
@@ -13,7 +13,7 @@ struct Version {
     id: &'static str,
     path: &'static str,
     status: &'static str,
-    /// The only microversion, in a service that has them.
+    /// The only supported microversion; `None` if the service has no microversions.
     microversion: Option<&'static str>,
     media_type: Option<&'static str>,
 }

@@ -111,7 +111,7 @@ pub(super) fn check_length(field: &str, text: &str) -> Result<()> {
     Err(Fault::bad_request(format!("Invalid input for {field}: {why}.")))
 }
 
-/// The rules of Nova and Cinder for metadata.
+/// Validates metadata by the rules of Nova and Cinder.
 pub(super) fn check_metadata(metadata: &BTreeMap<String, String>) -> Result<()> {
     if metadata.contains_key("") {
         return Err(Fault::bad_request("Invalid input for metadata: a key cannot be empty."));
@@ -119,7 +119,7 @@ pub(super) fn check_metadata(metadata: &BTreeMap<String, String>) -> Result<()> 
     metadata.keys().chain(metadata.values()).try_for_each(|text| check_length("metadata", text))
 }
 
-/// The rules that all services share.
+/// Validates annotations by the rules that all services share.
 pub(super) fn check_annotations(change: &AnnotationChange) -> Result<()> {
     change.display_name.iter().try_for_each(|text| check_length("name", text))?;
     change.description.iter().try_for_each(|text| check_length("description", text))?;

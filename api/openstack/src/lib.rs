@@ -68,7 +68,7 @@ use self::{
     v1_request::V1,
 };
 
-/// The state of every handler.
+/// The state that all handlers share.
 #[derive(Clone)]
 struct Cloud {
     server: Server,
@@ -170,7 +170,7 @@ fn empty(status: StatusCode) -> Reply {
     Ok(status.into_response())
 }
 
-/// A JSON object with the fields of another on top.
+/// Merges two JSON objects. The fields of `more` take precedence.
 fn merged(mut base: Value, more: Value) -> Value {
     if let (Some(base), Value::Object(more)) = (base.as_object_mut(), more) {
         base.extend(more);

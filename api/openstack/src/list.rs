@@ -53,12 +53,12 @@ impl Query {
         self.take(key).map(parse).transpose()
     }
 
-    /// All that is left, for a service whose filters are not known in advance.
+    /// Returns the remaining parameters, for a service whose filters are not known in advance.
     pub(super) fn rest(self) -> Vec<(String, String)> {
         self.0
     }
 
-    /// Refuses the parameters that are left.
+    /// Fails if a parameter remains that the handler has not taken.
     pub(super) fn finish(self) -> Result<()> {
         match self.0.first() {
             Some((key, _)) => Err(Fault::unsupported(&format!("The query parameter {}", shown(key)))),
@@ -152,7 +152,7 @@ pub(super) struct Page {
 
 pub(super) struct Paged<T> {
     pub(super) items: Vec<T>,
-    /// Absolute URLs.
+    /// Links to the adjacent pages, as absolute URLs.
     pub(super) next: Option<String>,
     previous: Option<String>,
 }

@@ -27,14 +27,14 @@ use tokio::time::{Instant, sleep};
 use super::{Cloud, Fault, Result, Service, hex};
 
 const AUTH_TOKEN: &str = "x-auth-token";
-/// The project's id in the paths of Cinder and Trove.
+/// Name of the path parameter that holds the project's id in Cinder's and Trove's routes.
 const PATH_PROJECT: &str = "token_project";
 /// Polling interval. It can be short, because reading this node's state only copies a pointer.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum wait for a quorum: long enough for a server to restart.
 pub(super) const QUORUM_WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// Dereferences to the [`Call`], for its state and permission checks.
+/// An authenticated OpenStack request. Dereferences to its [`Call`], for the state and permission checks.
 #[derive(Clone)]
 pub(super) struct Os {
     call: Call,
@@ -47,7 +47,7 @@ pub(super) struct Os {
     pub(super) user: UserId,
     /// The token's project. Only Keystone accepts other tokens; for those it is the nil id.
     pub(super) project: ProjectId,
-    /// Until when the request may wait, and still be answered within its time limit.
+    /// Deadline for waits, early enough that the request is still answered within its time limit.
     deadline: Instant,
     /// How long a step is retried without a quorum. Zero where the client can repeat its request at little
     /// cost.
@@ -192,7 +192,7 @@ impl Os {
         self.state.annotations(subject).changed_at.max(created_at)
     }
 
-    /// Continues with the newest state.
+    /// Reloads the state.
     pub(super) async fn refresh(&mut self) -> Result<()> {
         self.read(Consistency::Linearizable).await?;
         // Stop a replaced attempt here. Its steps are refused as stale, and would otherwise be retried as if
@@ -200,7 +200,7 @@ impl Os {
         if self.is_fenced_off() { Err(Fault::conflict("The operation was interrupted.")) } else { Ok(()) }
     }
 
-    /// Continues with a state that includes this index of the log.
+    /// Reloads the state so that it includes the log entry at `index`.
     pub(super) async fn catch_up(&mut self, index: u64) -> Result<()> {
         self.read(Consistency::Stale).await?;
         if self.state.index < index { self.refresh().await } else { Ok(()) }
@@ -268,7 +268,7 @@ async fn own_parameters<const N: usize>(parts: &mut Parts) -> Result<[String; N]
     Ok(own.try_into().expect("a handler takes as many parameters as its route has"))
 }
 
-/// The only parameter of a route.
+/// Extracts a route's only path parameter.
 pub(super) struct Id(pub(super) String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Id {
@@ -279,7 +279,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Id {
     }
 }
 
-/// The two parameters of a route.
+/// Extracts a route's two path parameters.
 pub(super) struct Ids(pub(super) String, pub(super) String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Ids {

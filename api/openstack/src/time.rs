@@ -1,4 +1,4 @@
-//! The forms in which the services write and read times.
+//! Formats and parses the timestamps of OpenStack's services.
 
 use scp_client::{problem::shown, v1::Time};
 use scp_model::Timestamp;

@@ -29,7 +29,7 @@ pub struct Bundle {
 
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self'; font-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; style-src 'self'";
-/// Content security policy of all other responses, which may contain tenants' data.
+/// Content security policy of responses other than the console's, which may contain tenants' data.
 const DATA_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
 const MEDIA_TYPES: [(&str, &str); 6] = [
     (".js", "text/javascript; charset=utf-8"),

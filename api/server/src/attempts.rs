@@ -167,7 +167,7 @@ pub(super) async fn login(
 ) {
     let is = |code: Code| error.is_some_and(|problem| problem.code == code.text());
     if is(Code::TotpRequired) {
-        // This is only the first half of a login with a second factor.
+        // Record nothing yet: the client repeats the login with its second factor.
         return;
     }
     let failure = error.map(|problem| match user {

@@ -337,7 +337,7 @@ mod tests {
         Identity::User { id: ME, city_roles: city_role.into_iter().collect(), grants, token: None }
     }
 
-    /// Admin, Operator, auDitor, manaGer, Member, Reader, nobody: `x` may, `.` may not.
+    /// Expected permissions of Admin, Operator, auDitor, manaGer, Member, Reader and no role: `x` allowed, `.` denied.
     const TABLE: &str = "
         action            A O D  G M R  n
         StatusRead        x x x  x x x  x

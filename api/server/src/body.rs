@@ -20,7 +20,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 /// [`crate::v1::PASSWORD_BYTES_MAX`] bytes, and a code or a token.
 const STRANGER_BYTES_MAX: usize = 16 << 10;
 
-/// In a request's extensions: a lower limit than [`BODY_BYTES_MAX`].
+/// Request extension that lowers the body size limit below [`BODY_BYTES_MAX`].
 #[derive(Clone, Copy)]
 struct Limit(usize);
 

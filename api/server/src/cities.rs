@@ -371,7 +371,7 @@ mod tests {
     use super::*;
     use crate::routes;
 
-    /// A new route is not among them until somebody decides that it may be.
+    /// A new route must stay closed to other cities until it is added to this list on purpose.
     #[test]
     fn other_cities_reach_these_routes_and_no_other() {
         let (_, document) = routes::all().split_for_parts();

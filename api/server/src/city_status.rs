@@ -29,7 +29,7 @@ pub(crate) enum Reading {
 
 /// What the receiver of a status may see, and how recent its probes have to be.
 pub(crate) struct Audience {
-    /// `None` means the entire city, including its nodes.
+    /// The visible projects; `None` means the entire city, including its nodes.
     pub projects: Option<BTreeSet<ProjectId>>,
     pub names: Names,
     pub recency: Recency,

@@ -8,7 +8,7 @@ use super::authorize::{Action, Identity, Scope, authorize};
 
 macro_rules! subject_kinds {
     ($($kind:ident = $word:literal, $subject:pat,)*) => {
-        /// What kind of thing an event is about.
+        /// The kind of object that an event is about.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum SubjectKind { $($kind,)* }
 

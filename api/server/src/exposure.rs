@@ -45,7 +45,7 @@ type Scan = Shared<BoxFuture<'static, Option<Arc<[String]>>>>;
 pub(crate) struct Exposure {
     /// Each application's last scan, with the release that it covers and its start time.
     scans: Mutex<BTreeMap<ResourceId, (u64, Instant, Scan)>>,
-    /// One package is read at a time.
+    /// Limits scans to one package at a time.
     reader: Semaphore,
 }
 

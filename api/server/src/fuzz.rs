@@ -1,6 +1,6 @@
 //! Entry point for the fuzz target of access tokens. Compiled for fuzzing only.
 
-/// What a client sends as its token.
+/// Parses arbitrary text as a client's access token.
 pub fn access_token(text: &str) {
     let _ = super::credential::Credential::parse(text);
     let _ = super::token::parse(text, super::token::Purpose::Session);

@@ -31,7 +31,7 @@ pub(crate) struct Filter<K, P> {
     labels: OrdMap<Subject, Arc<Labels>>,
 }
 
-/// For resources without phases.
+/// The phase type of resources that have no phases.
 #[derive(serde::Deserialize)]
 pub(crate) enum NoPhase {}
 

@@ -48,7 +48,7 @@ pub(crate) struct Passwords {
     waiting: Arc<Mutex<Vec<IpAddr>>>,
 }
 
-/// A place in the queue.
+/// A login's place in the queue for password hashing.
 struct Waiting<'a>(&'a Passwords, IpAddr);
 
 impl Drop for Waiting<'_> {
@@ -118,7 +118,7 @@ impl Passwords {
         })
     }
 
-    /// Waits for a turn, in the order of arrival.
+    /// Waits for a hashing slot, in the order of arrival.
     pub(crate) async fn turn(&self, address: IpAddr) -> Result<Turn, Problem> {
         let crowded = || {
             Problem::new(Code::Overloaded, "too many logins are in progress")

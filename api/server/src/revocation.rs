@@ -133,7 +133,7 @@ impl Permit {
     }
 }
 
-/// The refusal of an access that only root gets without a quorum.
+/// The error for an access that, without a quorum, is allowed only to root.
 pub(crate) fn needs_quorum(detail: &str) -> Problem {
     Problem::new(Code::NoQuorum, detail).remedy(
         "Use another server. If none has a quorum, repeat the command with --stale as root on a server.",

@@ -58,7 +58,7 @@ const PENDING_MAX: usize = 10_000;
 const COMMIT_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Sets no `Max-Age`, so the browser also drops the cookie when it is closed.
+/// Builds the session cookie. It has no `Max-Age`, so the browser drops it on exit.
 pub(crate) fn set_cookie(token: &str) -> HeaderValue {
     format!("{SESSION_COOKIE}={token}; {COOKIE_ATTRIBUTES}").try_into().expect("a token is base64url")
 }
@@ -76,7 +76,7 @@ fn toggle_mask(headers: &HeaderMap, token: &str, from: char, to: char) -> Option
     Some(format!("{payload}{to}{}", BASE64URL_NOPAD.encode(&signature)))
 }
 
-/// Returns `None` if the token is masked already, the request has no browser key, or a node could not unmask it.
+/// Masks a token. Returns `None` if it is already masked, the request has no browser key, or a node could not unmask it.
 pub(crate) fn masked(headers: &HeaderMap, token: &str, level: Level) -> Option<String> {
     toggle_mask(headers, token, '.', MASKED).filter(|_| level >= Level::FOURTH)
 }

@@ -1,4 +1,4 @@
-//! What all requests to one node's API share: its limits, caches and counters.
+//! State shared by all requests to one node's API: limits, caches and counters.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -47,11 +47,11 @@ pub struct Options {
     pub logouts_dir: Option<PathBuf>,
     /// Starts the process that reads tenants' files. If `None`, a thread of this process reads them.
     pub reader: Option<reader::Program>,
-    /// `None` if this node runs no imports and exports of dumps.
+    /// Runs imports and exports of dumps; `None` if this node runs none.
     pub jobs: Option<Arc<dyn Jobs>>,
-    /// `None` if this node reads no backup targets.
+    /// Reads backup targets; `None` if this node reads none.
     pub restores: Option<Arc<dyn Restores>>,
-    /// `None` if this node reaches no OpenID provider.
+    /// Builds the client for OpenID providers; `None` if this node contacts none.
     pub http_client: Option<HttpClient>,
 }
 

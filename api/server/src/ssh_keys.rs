@@ -5,7 +5,7 @@ use scp_client::input::ssh_key;
 use scp_state::limits::SSH_KEY_BYTES_MAX;
 use sha2::{Digest, Sha256};
 
-/// The key as one line.
+/// Validates a public key, and normalises it to one line.
 pub fn public_key(text: &str) -> Result<String, String> {
     let line = ssh_key::read(text).map_err(|error| format!("{error}; {}", error.remedy("FILE")))?;
     if line.len() > SSH_KEY_BYTES_MAX {
@@ -31,7 +31,7 @@ mod tests {
     #[test]
     fn a_key_has_the_fingerprint_that_openssh_prints() {
         assert_eq!(public_key(&format!("{KEY}\n")).as_deref(), Ok(KEY));
-        // GitHub publishes this one for its own key of that type.
+        // GitHub publishes this fingerprint for its own host key of that type.
         assert_eq!(fingerprint(KEY), "SHA256:+DiY3wvvV6TuJJhbpZisF/zLDA0zPMSvHdkr4UvCOqU");
     }
 

@@ -93,7 +93,7 @@ impl Claims {
         self.id.get_version() == Some(Version::Custom)
     }
 
-    /// Whether its login needed a code of the user's present second factor.
+    /// Whether the token's login needed a code of the user's present second factor.
     pub(crate) fn has_second_factor(&self, user: &User) -> bool {
         user.totp.is_some() && self.issued_at > user.second_factor.enabled_at
     }
@@ -264,7 +264,7 @@ impl Unverified {
         self.payload[0] == Purpose::Session as u8
     }
 
-    /// The permissions of its user, within its scope.
+    /// The permissions of the token's user, within the token's scope.
     pub fn identity(&self, user: &User, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
         let is_login = self.scoped.is_none_or(|scoped| scoped.api_token.is_none());
         if state.requires_totp_of(user) && is_login && !self.claims.has_second_factor(user) {

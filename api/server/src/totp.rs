@@ -42,7 +42,7 @@ use crate::v1::Problem;
 const RECORDED_WITHIN: Duration = Duration::from_secs(3);
 const STEP_S: u64 = 30;
 const DIGITS: u32 = 6;
-/// The length that RFC 4226 recommends.
+/// Length of a TOTP secret, as RFC 4226 recommends.
 const SECRET_BYTES: usize = 20;
 
 /// A random secret in base32.
@@ -94,7 +94,7 @@ pub(crate) enum Standing {
     Provisional,
 }
 
-/// What this node remembers of the codes that it was sent.
+/// This node's in-memory record of used and wrong TOTP codes.
 pub(crate) struct Codes {
     throttle: Throttle,
     /// The accepted codes that are still valid: at most three for a user.

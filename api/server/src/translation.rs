@@ -10,7 +10,7 @@ use crate::{Server, operations::Run, v1::Problem};
 /// and the audit of refusals.
 #[async_trait]
 pub trait Translation: Send + Sync + 'static {
-    /// `v1` has the routes of `/v1`, without the middleware around them.
+    /// Builds this API's router. `v1` has the routes of `/v1`, without their middleware.
     fn routes(&self, server: Server, v1: Router) -> Router;
     /// Whether the path is one of this API's, with or without a route.
     fn serves(&self, path: &str) -> bool;

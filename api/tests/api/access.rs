@@ -58,12 +58,12 @@ async fn without_a_token_there_is_nothing_and_the_answer_says_how_to_get_one() {
     twice.send().await.problem("unauthenticated");
 }
 
-/// Every bit of a token, one at a time, and then anything at all.
+/// Flips each bit of a token in turn, then tries arbitrary texts.
 #[tokio::test]
 async fn a_token_altered_by_a_bit_is_refused() {
     let city = City::new().await;
     let token = city.token("admin").to_owned();
-    // Known to be right by now: what is like it is not.
+    // Use the valid token first: its cached signature must not validate an altered one.
     city.get("admin", "/v1/whoami").await.ok();
     for at in 0..token.len() {
         for bit in 0..7 {
@@ -113,7 +113,7 @@ async fn a_token_ends_when_it_said_it_would() {
 #[tokio::test]
 async fn a_revocation_ends_tokens_whatever_the_clock_of_their_node_said() {
     let city = City::new().await;
-    // The node that signs is an hour ahead; the revocation comes from one whose clock is right.
+    // The signing node's clock is an hour ahead; the revoking node's clock is correct.
     city.cluster.advance_ms(3_600_000);
     let token = city.login("member", PASSWORD).await.ok();
     city.cluster.now.fetch_sub(3_600_000, std::sync::atomic::Ordering::Relaxed);
@@ -154,7 +154,7 @@ async fn ones_own_password_needs_the_current_one() {
         ["current_password"]
     );
     let wrong = json!({ "password": "a wholly new sentence", "current_password": "guessed" });
-    // The token is good: 401 would have programs log in again.
+    // The token is valid, so the error must not be 401, which would make clients log in again.
     city.put("member", "/v1/users/member/password", wrong).await.problem("forbidden");
     assert_eq!(
         city.put("admin", "/v1/users/member/password", json!({ "password": "short" })).await.invalid(),

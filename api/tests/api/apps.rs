@@ -41,7 +41,7 @@ pub fn report(city: &City, report: Report) {
     answer.result.expect("a node may report");
 }
 
-/// Does what the scheduler and a node do for the next release of the only application.
+/// Simulates the scheduler and a node, so that the only application's next release goes live.
 pub fn go_live(city: &City) {
     let runtimes = [(Runtime::Static, "1".into())].into();
     report(city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
@@ -57,7 +57,7 @@ pub fn go_live(city: &City) {
     take(AppStep::Promote);
 }
 
-/// Every secret has `s3cret` in it.
+/// A city in which every secret contains `s3cret`.
 async fn city_with_secrets() -> City {
     let city = City::risen().await;
     report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));

@@ -12,7 +12,7 @@ use tower::ServiceExt;
 
 use crate::city::City;
 
-/// One answer, read whole.
+/// A response with its complete body.
 pub struct Reply {
     pub status: StatusCode,
     pub headers: HeaderMap,
@@ -31,7 +31,7 @@ impl Reply {
         if self.bytes.is_empty() { Value::Null } else { self.json() }
     }
 
-    /// Asserts that it is a well-formed problem of this code.
+    /// Asserts that the response is a well-formed problem with this code.
     #[track_caller]
     pub fn problem(self, code: &str) -> Value {
         let media = self.headers.get("content-type").and_then(|value| value.to_str().ok());
@@ -44,7 +44,7 @@ impl Reply {
         problem
     }
 
-    /// The fields that are told to be invalid.
+    /// The fields that the response reports as invalid.
     #[track_caller]
     pub fn invalid(self) -> Vec<String> {
         let problem = self.problem("invalid");
@@ -53,7 +53,7 @@ impl Reply {
     }
 }
 
-/// A request in the making.
+/// A request builder.
 pub struct Ask<'a> {
     city: &'a City,
     builder: axum::http::request::Builder,
@@ -80,7 +80,7 @@ impl<'a> Ask<'a> {
         self.body("application/json", body.to_string())
     }
 
-    /// A body whose media type was given already.
+    /// Sets the body, leaving the `Content-Type` header unchanged.
     pub fn json_after(mut self, body: &str) -> Self {
         self.body = body.to_owned().into();
         self
@@ -110,7 +110,7 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// What an event stream says, frame by frame.
+/// Reads an event stream frame by frame.
 pub struct Frames {
     body: Pin<Box<dyn futures::Stream<Item = Result<Bytes, axum::Error>> + Send>>,
     text: String,

@@ -62,7 +62,7 @@ async fn files_are_immutable_and_compressed_for_clients_that_accept_it() {
 #[tokio::test]
 async fn the_consoles_host_name_is_reserved_and_has_hsts() {
     let city = city().await;
-    // The test's node reads a chain as the name that it is valid for.
+    // The fake node treats a certificate chain's text as the host name that it is valid for.
     let files = |host: &str| json!({ "chain": host, "key": "secret key" });
     let set = |host: &str| {
         city.put("admin", "/v1/console-certificate", json!({ "host": host, "files": files(host) }))

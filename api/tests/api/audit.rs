@@ -8,7 +8,7 @@ use crate::city::City;
 
 const ALL: [&str; 8] = ["admin", "operator", "auditor", "manager", "member", "reader", "stranger", "nobody"];
 
-/// What was done, and who reads of it.
+/// Audited actions, each with the users who may read its entry.
 const ENTRIES: &[(&str, &[&str])] = &[
     ("found the city", &["admin", "auditor"]),
     ("create keypair ana", &["admin", "auditor", "manager", "member", "reader"]),

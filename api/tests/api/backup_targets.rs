@@ -21,7 +21,7 @@ use crate::{
 
 const NAS: &str = "/v1/backup-targets/nas";
 
-/// A target's identity is its URL. The first node has not mounted `/mnt/nas`.
+/// Simulates the test of a target, whose identity is its URL. The first node has not mounted `/mnt/nas`.
 pub fn findings(
     cluster: &TestCluster,
     node: NodeId,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::city::{City, DEFAULT, name};
 
-/// The city's first node alone, at the level that knows volumes, and a volume.
+/// A single-node city with one volume, at a format level that supports volumes.
 async fn city() -> City {
     let city = City::risen().await;
     city.post("manager", "/v1/volumes", json!({ "name": "archive", "size_mib": 10 })).await.ok();

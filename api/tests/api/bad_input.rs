@@ -205,7 +205,7 @@ async fn names_that_differ_by_case_alone_are_one() {
     let body = |name: &str| json!({ "name": name, "flavor": "small", "image": "debian" });
     let told = city.post("member", "/v1/vms", body("wEB")).await.problem("name_taken");
     assert_eq!(told["detail"], "there is Web already, and wEB differs from it by capital letters alone");
-    // Of another kind it is another name.
+    // Objects of different kinds may have the same name.
     let group = json!({ "name": "WEB", "project": "default" });
     city.post("member", "/v1/security-groups", group).await.ok();
 }

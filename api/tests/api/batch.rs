@@ -26,7 +26,7 @@ fn create(name: &str) -> Value {
     json!({ "method": "POST", "path": "/v1/keypairs", "body": { "name": name, "public_key": PUBLIC } })
 }
 
-/// What became of each change, in their order.
+/// Sends a batch, and returns each change's result, in request order.
 async fn answers(city: &City, user: &str, changes: Value) -> Vec<Value> {
     let reply = city.post(user, "/v1/batch", json!({ "changes": changes })).await;
     assert!(reply.status.is_success(), "{:?}", reply.bytes);
@@ -87,7 +87,7 @@ async fn what_makes_no_batch_changes_nothing() {
     assert!(city.cluster.snapshot().tenancy.keypairs.is_empty());
 }
 
-/// Ends the answer to the first batch after so many bytes.
+/// Truncates the response to the first batch after `cut_at` bytes.
 async fn cut(cut_at: usize, batches: Arc<AtomicUsize>, request: Request, next: Next) -> Response {
     let first = request.uri().path() == "/v1/batch" && batches.fetch_add(1, Ordering::Relaxed) == 0;
     let response = next.run(request).await;
@@ -105,7 +105,7 @@ async fn cut(cut_at: usize, batches: Arc<AtomicUsize>, request: Request, next: N
     })
 }
 
-/// A node on a socket of its own that [cuts](cut) an answer and counts batches.
+/// Serves the API on a new socket, [truncating](cut) one response and counting batches.
 fn serve(city: &City, batches: &Arc<AtomicUsize>, cut_at: usize) -> (tempfile::TempDir, Client) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("api.sock");

@@ -20,11 +20,11 @@ use crate::{
 };
 
 pub const TREATY: ResourceId = ResourceId::from_u128(0x7e);
-/// What each of the two calls the other.
+/// The name by which each city knows the other.
 pub const OTHER_CITY: &str = "braga";
 const TREATY_LASTS_MS: u64 = 3_600_000;
 
-/// The first can ask the second for all that a treaty can name. The second has the public image `atlas`.
+/// Two cities whose treaty allows the first every kind of query. The second has the public image `atlas`.
 pub async fn partners() -> (City, City) {
     let (asking, asked) = (City::risen().await, City::risen().await);
     for city in [&asking, &asked] {

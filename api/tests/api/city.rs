@@ -49,7 +49,7 @@ pub fn profile(text: &str) -> NodeProfile {
     }
 }
 
-/// A city with a user of each role, whose tokens are at hand, and its API.
+/// A city with its API, and a user and a token for each role.
 pub struct City {
     pub cluster: Arc<TestCluster>,
     pub api: Api,
@@ -58,7 +58,7 @@ pub struct City {
 }
 
 impl City {
-    /// At the level that knows everything that came after the first release.
+    /// A new city whose format level has been raised by [`Self::rise`].
     pub async fn risen() -> Self {
         Self::new().await.rise()
     }
@@ -87,7 +87,7 @@ impl City {
         city
     }
 
-    /// The same city through another API.
+    /// Returns a fixture for the same city that uses another API instance.
     pub fn with_api(&self, api: Api) -> Self {
         Self { cluster: self.cluster.clone(), router: api.router(), api, tokens: self.tokens.clone() }
     }
@@ -125,7 +125,7 @@ impl City {
         self.by(user, Method::DELETE, target).send().await
     }
 
-    /// An image in the default project, by the member; its id.
+    /// Uploads an image to the default project as `member`, and returns its id.
     pub async fn image(&self, name: &str) -> String {
         let id = Uuid::new_v4().to_string();
         let target = format!("/v1/images/{id}?name={name}&project=default");
@@ -134,7 +134,7 @@ impl City {
         id
     }
 
-    /// A VM in the default project, by the member; its id.
+    /// Creates a VM in the default project as `member`, and returns its id.
     pub async fn vm(&self, name: &str) -> String {
         if self.cluster.snapshot().compute.images.is_empty() {
             self.image("debian").await;
@@ -154,7 +154,7 @@ impl City {
 }
 
 impl City {
-    /// One more server, with a token of its own.
+    /// Joins another node, with a new join token.
     pub fn add_node(&self, text: &str) -> NodeId {
         let key = PublicKey(SigningKey::from_bytes(&[text.len() as u8 + 100; 32]).verifying_key().to_bytes());
         let (token, secret_digest) = (JoinTokenId(Uuid::new_v4()), Digest([text.len() as u8; 32]));

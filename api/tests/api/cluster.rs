@@ -45,10 +45,10 @@ use uuid::Uuid;
 
 use crate::city::name;
 
-/// 2026-01-01.
+/// Initial time of the test clock: 2026-01-01.
 pub const BEGINNING: u64 = 1_767_225_600_000;
 
-/// What goes wrong at the next call.
+/// A fault to inject into the next call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     NoQuorum,
@@ -57,7 +57,7 @@ pub enum Fault {
     /// The command is applied, and the answer is lost.
     AnswerLost,
     Panic,
-    /// Never answers.
+    /// The call never returns.
     Hang,
     /// The command is applied, and no answer ever comes.
     AppliedAndHang,
@@ -86,26 +86,26 @@ pub struct TestCluster {
     pub outage_ms: AtomicU64,
     voters: Mutex<Vec<NodeId>>,
     leader: Mutex<NodeId>,
-    /// What the node says of its own disk.
+    /// The free disk space that the node reports.
     pub disk_mib_free: Mutex<Option<u64>>,
     pub problems: Mutex<Vec<scp_api::server_health::ServerProblem>>,
-    /// Who answers it, and how.
+    /// The nodes' reachability and status, as this node sees them.
     pub contacts: Mutex<BTreeMap<NodeId, Contact>>,
-    /// What finds no place elsewhere.
+    /// The workloads that a drain could not place elsewhere.
     pub staying: Mutex<Vec<Staying>>,
     /// The audit log.
     pub audit: Mutex<Vec<AuditEntry>>,
-    /// What each node lacks of it.
+    /// The ranges of audit entries that each node lacks.
     pub audit_gaps: Mutex<BTreeMap<NodeId, Vec<(u64, u64)>>>,
-    /// What is in the folder /mnt/backup.
+    /// The backups in the folder /mnt/backup.
     pub backups: Mutex<Vec<SavedVolume>>,
-    /// Where questions to another city arrive. The treaty has the same id there.
+    /// The partner city's router, which receives this city's queries. The treaty has the same id there.
     pub partner: OnceLock<Router>,
-    /// Changes what reads see, in place of the scheduler and the nodes.
+    /// Modifies the state that reads return, to simulate the scheduler and the nodes.
     pub seen_as: OnceLock<fn(&mut State, NodeId)>,
     /// The outcome of each probe. None: the nodes run a release without probes.
     pub probes: Mutex<fn(&Target) -> Option<Outcome>>,
-    /// What each node has recorded, of any object. None: it hangs.
+    /// The metrics history that each node returns for any object; `None` makes the node hang.
     pub history: Mutex<BTreeMap<NodeId, Option<Vec<Row>>>>,
 }
 
@@ -157,7 +157,7 @@ impl TestCluster {
         }
     }
 
-    /// Continues with another state, and an empty audit log.
+    /// Replaces the state, and clears the audit log.
     pub fn reset(&self, state: State) {
         self.applied.send_replace(state.index);
         *self.state.lock().expect("no panic") = state;
@@ -168,7 +168,7 @@ impl TestCluster {
         *self.fault.lock().expect("no panic") = Some(fault);
     }
 
-    /// The next proposals wait until there are so many.
+    /// Holds the next proposals back until `count` of them have arrived.
     pub fn gather(&self, count: usize) {
         *self.meeting.lock().expect("no panic") = Some(Arc::new(Barrier::new(count)));
     }
@@ -185,7 +185,7 @@ impl TestCluster {
         *self.quorum.lock().expect("no panic") = there;
     }
 
-    /// Applies a command as somebody, whatever the API thinks of it.
+    /// Applies a command as `actor`, bypassing the API's checks.
     pub fn apply_as(&self, actor: Actor, command: Command) -> Answer {
         let time = self.now();
         self.apply(Proposal { request: RequestId(Uuid::new_v4()), actor, time, command })
@@ -360,7 +360,7 @@ impl Nodes for TestCluster {
             }
             NodeRequest::GetAppServices(it) => it.reply(&Vec::new()),
             NodeRequest::GetAppLog(it) => it.reply(&Vec::new()),
-            // The chain is the name that it is valid for.
+            // A fake certificate chain is just the host name that it is valid for.
             NodeRequest::InspectCertificate(it) => {
                 let (chain, key, not_after) = (it.chain.clone(), it.key.clone(), self.now().plus_ms(1 << 30));
                 let issued = scp_model::site::Issued {

@@ -115,7 +115,7 @@ impl Storage for TestCluster {
         None
     }
 
-    /// A volume named `endless` never comes to its end.
+    /// The data stream of a volume named `endless` never ends.
     async fn read_volume(&self, id: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
         let key = ResourceKey { kind: scp_model::Kind::Volume, id };
         if self.snapshot().resources.get(&key).is_some_and(|it| it.name.as_str() == "endless") {

@@ -226,7 +226,7 @@ async fn a_vm_gets_another_name_and_another_size() {
         ["name", "flavor"]
     );
 
-    // All of it or nothing.
+    // The change is atomic: the refused resize also prevents the rename.
     let problem = change("member", json!({ "name": "shop", "flavor": "huge" })).await.problem("no_room");
     let detail = problem["detail"].as_str().expect("a detail");
     assert!(detail.starts_with("vm web has room nowhere with that size: n1 has "), "{detail}");
@@ -268,6 +268,6 @@ async fn what_a_vm_does_can_be_asked() {
     );
     assert_eq!(log.headers["x-content-type-options"], "nosniff");
     assert_eq!(city.get("member", "/v1/vms/web/console-log?bytes=0").await.invalid(), ["bytes"]);
-    // Not a WebSocket.
+    // The console route refuses a request that is not a WebSocket upgrade.
     city.get("member", "/v1/vms/web/console").await.problem("malformed_request");
 }

@@ -1,4 +1,4 @@
-//! Errors name nothing of projects that the asker does not belong to.
+//! Tests that errors reveal no names from projects that the caller does not belong to.
 
 use axum::http::Method;
 use serde_json::json;
@@ -36,7 +36,7 @@ async fn what_uses_a_shared_resource_is_named_only_to_those_who_may_see_it() {
 
     for (target, kind) in [("/v1/images/debian", "volume"), ("/v1/external-networks/public", "floating ip")] {
         let key = Uuid::new_v4().to_string();
-        // The second answer is the stored one.
+        // The second request is a retry, which gets the stored response.
         for _ in 0..2 {
             let request = city.by("operator", Method::DELETE, target).header("idempotency-key", &key);
             let problem = request.send().await.problem("in_use").to_string();

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::city::City;
 
-/// What the server has: its system disk, and an unused one.
+/// The fake server's devices: its system disk, and an unused disk.
 pub fn devices() -> Vec<Device> {
     let system = DeviceUse::Other { what: "is the system disk".into(), empty_with: None };
     let device = |path: &str, name: &str, in_use| Device {
@@ -27,7 +27,7 @@ pub fn devices() -> Vec<Device> {
     vec![device("/dev/sda", "ata-WDC_1", Some(system)), device("/dev/sdb", "ata-WDC_2", None)]
 }
 
-/// What comes of adding one of them.
+/// The fake server's result of adding the device at `path`.
 pub fn added(path: &str, disk: DiskId) -> Result<AddedDisk, String> {
     let seen = DiskSeen { name: "ata-WDC_2".into(), size_mib: 1 << 20, fault: None };
     match path {
@@ -38,7 +38,7 @@ pub fn added(path: &str, disk: DiskId) -> Result<AddedDisk, String> {
 
 const DISKS: &str = "/v1/nodes/n1/disks";
 
-/// The node says how its disk is.
+/// Reports the disk's health as its node would.
 fn report(city: &City, disk: &Value, fault: Option<&str>) {
     let id: DiskId = disk["id"].as_str().and_then(|id| id.parse().ok()).expect("an id");
     let seen = DiskSeen { name: "ata-WDC_2".into(), size_mib: 1 << 20, fault: fault.map(Into::into) };
@@ -77,7 +77,7 @@ async fn an_administrator_adds_an_unused_disk_and_sees_it_with_all_others() {
     missing.problem("not_found");
 }
 
-/// The node has tgt, and the city has a secret.
+/// Meets the requirements of iSCSI exports: tgt on the node, and a secret for the city.
 pub fn allow_exports(city: &City) {
     let dealing = Dealing {
         generation: 1,

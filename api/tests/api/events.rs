@@ -96,7 +96,7 @@ async fn a_watch_that_comes_too_late_is_told_to_look_again_and_goes_on() {
     let city = City::new().await;
     let vm = city.vm("web").await;
     {
-        // The ring has moved on: the first events are gone.
+        // Drop the oldest events, as the ring buffer does when it is full.
         let mut state = city.cluster.state.lock().expect("no panic");
         let kept = state.events.len() as u64;
         state.next_event = 1000 + kept;
@@ -122,7 +122,7 @@ async fn a_watch_ends_with_its_token_and_changes_with_its_roles() {
     reader.next().await.expect("ready");
     city.delete("manager", "/v1/users/reader/grants/default").await.ok();
     flip(&city, &vm, Power::Stopped);
-    // What concerns oneself is seen; the VM's event is not any more.
+    // The user still sees events about their own account, but no longer those of the VM.
     assert_eq!(reader.next().await.expect("their own").2["kind"], "user_changed");
     city.by("admin", Method::PATCH, "/v1/users/reader").json(json!({ "enabled": false })).send().await.ok();
     assert_eq!(reader.next().await, None);

@@ -24,7 +24,7 @@ async fn one_address_forwards_ports_to_several_vms() {
     let forward = |port, vm, to: Option<u16>| json!({ "forward": [{ "port": port, "vm": vm, "to": to }] });
     change(&city, "reader", forward("tcp:443", "web", None)).await.problem("forbidden");
     change(&city, "member", forward("tcp:443", "web", None)).await.ok();
-    // By the address itself, too.
+    // A floating IP can also be identified by its address.
     let ask = city.by("member", Method::PATCH, "/v1/floating-ips/192.0.2.9");
     let town = ask.json(forward("tcp:2222", "db", Some(22))).send().await.ok();
     let forwards = town["forwards"].as_array().expect("a list").iter();

@@ -13,7 +13,7 @@ fn blocks(language: &str) -> Vec<&'static str> {
     GUIDE.split(&mark).skip(1).map(|rest| rest.split("\n```").next().expect("a block ends")).collect()
 }
 
-/// A request of the guide, sent as it stands there, with a real token.
+/// Sends a request from the guide verbatim, but with a real token.
 async fn run(city: &City, block: &str) -> crate::ask::Reply {
     let (head, body) = block.split_once("\n\n").expect("headers, an empty line, a body");
     let mut lines = head.lines();

@@ -22,7 +22,7 @@ pub fn readings(node: NodeId) -> Vec<(Object, Reading)> {
     ]
 }
 
-/// None: the node hangs.
+/// Sets a node's metrics history; `None` makes the node hang.
 fn record(city: &City, node: NodeId, rows: Option<Vec<Row>>) {
     city.cluster.history.lock().expect("no panic").insert(node, rows);
 }

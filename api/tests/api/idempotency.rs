@@ -26,7 +26,7 @@ async fn a_lost_answer_repeated_makes_one_vm() {
     let second = keyed(&city, Method::POST, "/v1/vms", body.clone()).await.ok();
     assert_eq!(first, second);
     assert_eq!(city.cluster.snapshot().compute.vms.len(), 1);
-    // Without a key it is another request, and the name is taken.
+    // Without the idempotency key this is a new request, so the name is taken.
     city.post("member", "/v1/vms", body).await.problem("name_taken");
 }
 
@@ -51,7 +51,7 @@ async fn a_repeated_deletion_succeeds_though_nothing_is_left() {
     city.cluster.fail_next(Fault::AnswerLost);
     keyed(&city, Method::DELETE, "/v1/vms/web", json!({})).await.problem("no_quorum");
     keyed(&city, Method::DELETE, "/v1/vms/web", json!({})).await.ok();
-    // Another request finds nothing, or what is left of it; it is not answered by the first.
+    // A new deletion of a missing object gets `not_found`, not the first request's response.
     let proposals = city.cluster.proposals.load(Ordering::Relaxed);
     city.delete("member", "/v1/keypairs/none").await.problem("not_found");
     assert_eq!(city.cluster.proposals.load(Ordering::Relaxed), proposals);
@@ -83,14 +83,14 @@ async fn a_key_that_is_used_with_other_contents_is_refused() {
 #[tokio::test]
 async fn a_key_names_one_request_on_every_route() {
     let city = City::new().await;
-    // As in a city whose servers are all of this release.
+    // Raise the format level, as an upgrade of all servers would.
     city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
     let keyed = async |method: Method, target: &str, body: Value| {
         city.by("admin", method, target).header("idempotency-key", KEY).json(body).send().await
     };
     let change = |password: &str| json!({ "password": password });
     keyed(Method::PUT, "/v1/users/member/password", change("a first new password")).await.ok();
-    // Neither done nor said to be done.
+    // Reusing the key with another body is neither executed nor reported as a success.
     keyed(Method::PUT, "/v1/users/member/password", change("a second new password"))
         .await
         .problem("key_reused");
@@ -113,7 +113,7 @@ async fn of_two_at_once_with_one_key_one_is_done() {
         let ask = city.by("admin", Method::POST, "/v1/volumes").header("idempotency-key", KEY);
         ask.json(body).send().await
     };
-    // Neither sees the other when it looks: they are told apart where changes are put in order.
+    // Both requests pass the API's check concurrently, so the state machine must detect the key's reuse.
     city.cluster.gather(2);
     let (first, second) = tokio::join!(keyed(volume("one")), keyed(volume("one")));
     assert_eq!(first.ok(), second.ok(), "both have the first's answer");

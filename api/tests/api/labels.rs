@@ -7,7 +7,7 @@ use crate::{ask::Reply, city::City};
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ana@city";
 
-/// A city with one of many kinds, and where each is.
+/// A city with one object each of eight kinds, and the objects' paths.
 async fn with_things() -> (City, [&'static str; 8]) {
     let city = City::new().await;
     city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
@@ -70,7 +70,7 @@ async fn things_are_made_with_labels_and_labelled_by_those_who_may_change_them()
         assert_eq!(ask.send().await.status, 403, "{thing}");
     }
 
-    // A floating address that is only labelled goes on leading to its VM.
+    // Changing only its labels leaves a floating IP associated with its VM.
     city.post("member", "/v1/floating-ips", json!({ "name": "front", "vm": "db" })).await.ok();
     let labelled = change(&city, "floating-ips/front", None, json!({ "labels": labels })).await.ok();
     assert_eq!((&labelled["labels"], &labelled["vm"]["name"]), (&labels, &json!("db")));
@@ -100,7 +100,7 @@ async fn a_change_of_something_else_than_was_read_is_refused() {
         let odd = change(&city, thing, Some("W/\"5\""), json!({ "labels": { "a": "4" } })).await;
         assert_eq!(odd.invalid(), ["If-Match"], "{thing}");
     }
-    // Users and quotas are changed under the same condition.
+    // `If-Match` also applies to changes of users and quotas.
     let user = tag(&city.get("admin", "/v1/users/member").await);
     let disable = |tag: &str| {
         let ask = city.by("admin", Method::PATCH, "/v1/users/member").json(json!({ "enabled": false }));

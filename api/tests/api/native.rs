@@ -13,7 +13,7 @@ use crate::city::{City, DEFAULT, name};
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ana@city";
 
-/// A stream to the city's node, by whoever has the token.
+/// Opens a stream to the city's node, authenticated with `token`.
 async fn connect(city: &City, token: &str) -> Result<NativeClient, NativeError> {
     let (ours, theirs) = tokio::io::duplex(64 << 10);
     let native = Arc::new(Native::new(city.cluster.clone()));
@@ -48,7 +48,7 @@ async fn what_is_written_is_read_and_a_repeat_changes_nothing() {
     let kept = by(&city, "reader").await.keypair(keypair.id).await.expect("readers see it");
     assert_eq!((kept.name, kept.public_key.as_str()), (keypair.name, KEY));
     assert!(kept.fingerprint.starts_with("SHA256:"));
-    // The same id of somebody else's is another request.
+    // The same request id from another user counts as a different request.
     let manager = by(&city, "manager").await.ask(ask).await.expect("the same contents");
     assert_ne!(manager, first);
     let request = RequestId(Uuid::new_v4());
@@ -86,7 +86,7 @@ async fn whoever_has_no_good_token_gets_no_further() {
     let (_, other) = city.token("member").split_once('.').expect("a token has two parts");
     assert_ne!(signature, other);
     assert_eq!(code(connect(&city, &format!("{body}.{other}")).await.map(|_| ())), "token_refused");
-    // One that is taken away counts no more, whatever stream it opened before.
+    // A revoked token is refused even on a stream that it opened earlier.
     let member = by(&city, "member").await;
     member.create_keypair(keypair("before")).await.expect("the token is good");
     city.cluster.advance_ms(1);

@@ -20,7 +20,7 @@ use crate::city::{City, DEFAULT, OTHER};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A stream to the city's node that holds so many bytes.
+/// Opens a stream to the city's node with a buffer of `bytes` bytes.
 fn stream(city: &City, bytes: usize) -> DuplexStream {
     let (ours, theirs) = tokio::io::duplex(bytes);
     let native = Arc::new(Native::new(city.cluster.clone()));
@@ -40,7 +40,7 @@ async fn next(subscription: &mut Subscription) -> Result<Arc<Event>, WatchEnd> {
     timeout(PATIENCE, subscription.next()).await.expect("in time").expect("it has not ended")
 }
 
-/// Sequence numbers of what is told before the end, and the end.
+/// Reads a subscription to its end. Returns the events' sequence numbers, and why it ended.
 async fn rest(subscription: &mut Subscription) -> (Vec<u64>, WatchEnd) {
     let mut told = Vec::new();
     loop {
@@ -58,7 +58,7 @@ fn code<T: std::fmt::Debug>(result: Result<T, WatchEnd>) -> String {
     }
 }
 
-/// One event about the VM.
+/// Toggles the VM's power `count` times, which produces one event each.
 async fn flip(city: &City, vm: VmId, count: usize) {
     for _ in 0..count {
         let power = match city.cluster.snapshot().compute.vms[&vm].spec.power {
@@ -79,7 +79,7 @@ fn newest(city: &City) -> u64 {
     city.cluster.snapshot().next_event - 1
 }
 
-/// The ring moves on by so many events.
+/// Advances all sequence numbers by `count`, as if that many events had left the ring buffer.
 fn move_on(city: &City, count: u64) {
     let mut state = city.cluster.state.lock().expect("no panic");
     state.next_event += count;
@@ -103,7 +103,7 @@ async fn everybody_is_told_what_http_lists_to_them_and_no_more() {
     for user in ["operator", "auditor", "manager", "member", "reader", "stranger", "nobody"] {
         let expected = listed(&city, user, "").await;
         let mut subscription = begin(&by(&city, user).await, Filter::default(), Some(0)).await;
-        // What has happened came with the word that it begins.
+        // Past events arrived together with `Ready`, so the watch can be ended now.
         let disabled = json!({ "enabled": false });
         city.by("admin", Method::PATCH, &format!("/v1/users/{user}")).json(disabled).send().await.ok();
         let (told, end) = rest(&mut subscription).await;
@@ -134,7 +134,7 @@ async fn each_subscription_of_a_stream_is_told_what_its_filter_has() {
     ];
     let mut subscriptions = Vec::new();
     for (at, (filter, _)) in cases.iter().enumerate() {
-        // Some begin early and some late: they come together, and stay apart in what they are told.
+        // Subscriptions start at different positions. Each must get only its own events, even after they catch up.
         let after = if at % 2 == 0 { 0 } else { newest(&city) };
         subscriptions.push((after, begin(&client, *filter, Some(after)).await));
         flip(&city, vm, 1).await;
@@ -217,7 +217,7 @@ async fn a_reader_slower_than_the_ring_is_told_so_and_the_node_keeps_nothing_for
     const FLIPS: usize = 2000;
     let city = City::new().await;
     let vm = vm(&city).await;
-    // Between program and node: 1 KiB, and somebody who passes nothing on until it is said.
+    // Connect client and node through 1 KiB buffers, and a relay that the test can pause.
     let (ours, middle) = tokio::io::duplex(1024);
     let theirs = stream(&city, 1024);
     let (mut from_program, mut to_program) = tokio::io::split(middle);
@@ -247,7 +247,7 @@ async fn a_reader_slower_than_the_ring_is_told_so_and_the_node_keeps_nothing_for
     let asked = begun + told.len() as u64;
     let oldest = city.cluster.snapshot().events.front().expect("there are some").sequence;
     assert_eq!(end, WatchEnd::Gap { asked, oldest, sequence: told_before + 1_000_000 });
-    // The stream goes on.
+    // The stream still accepts new subscriptions.
     let mut again = begin(&client, Filter::default(), None).await;
     flip(&city, vm, 1).await;
     assert_eq!(next(&mut again).await.expect("it goes on").sequence, newest(&city));
@@ -287,7 +287,7 @@ async fn permission_is_that_of_the_moment() {
     let mut reader = begin(&client, Filter::default(), None).await;
     city.delete("manager", "/v1/users/reader/grants/default").await.ok();
     flip(&city, vm, 1).await;
-    // What concerns oneself is seen; the VM's event is not any more.
+    // The user still sees events about their own account, but no longer those of the VM.
     let event = next(&mut reader).await.expect("their own");
     assert!(matches!(event.subject, Subject::User(_)), "{event:?}");
     city.by("admin", Method::PATCH, "/v1/users/reader").json(json!({ "enabled": false })).send().await.ok();
@@ -307,7 +307,7 @@ async fn subscriptions_have_a_bound_and_a_dropped_one_gives_its_place_back() {
     begin(&client, Filter::default(), None).await;
 }
 
-/// As it travels.
+/// A watch request in its wire format.
 #[derive(Serialize)]
 enum Order {
     Subscribe { id: u32, filter: Filter, after: Option<u64> },
@@ -336,7 +336,7 @@ async fn whoever_talks_nonsense_loses_the_stream() {
         let end = timeout(PATIENCE, stream.read_to_end(&mut said)).await.expect("it ends in time");
         assert!(end.expect("it ends in order") < 256, "a welcome, and no events");
     }
-    // One that ends what is not there does no harm.
+    // Ending an unknown subscription is harmless.
     let client = by(&city, "reader").await;
     drop(begin(&client, Filter::default(), None).await);
     begin(&client, Filter::default(), None).await;

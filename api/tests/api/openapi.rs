@@ -13,7 +13,7 @@ async fn document(city: &City) -> Value {
     city.ask(Method::GET, "/v1/openapi.json").send().await.ok()
 }
 
-/// Every operation: method, path, its object.
+/// The method, path and OpenAPI object of every operation.
 fn operations(document: &Value) -> Vec<(Method, String, &Value)> {
     let mut found = Vec::new();
     for (path, item) in document["paths"].as_object().expect("paths are an object") {
@@ -90,7 +90,7 @@ async fn the_document_is_openapi_3_1_and_whole() {
     }
 }
 
-/// The console generates its types from that file.
+/// The console generates its types from the committed OpenAPI document.
 #[tokio::test]
 async fn the_document_in_the_reference_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/openapi.json");

@@ -27,7 +27,7 @@ pub struct Client<'a> {
 }
 
 impl City {
-    /// A user of the fixture: `stranger` in the project `other`, all others in `default`.
+    /// Logs a fixture user in to Keystone: `stranger` in the project `other`, all others in `default`.
     pub async fn openstack(&self, user: &str) -> Client<'_> {
         let project = hex(if user == "stranger" { OTHER } else { DEFAULT });
         self.client(self.keystone(password(user), json!({ "project": { "id": project } })).await)

@@ -24,7 +24,7 @@ fn report(city: &City, reports: Vec<Report>) {
         .expect("the answer has this shape");
 }
 
-/// The node removes what it has to, and executes the VM's desired state.
+/// Simulates the node: completes pending removals, and brings the VM to its desired state.
 pub fn settle(city: &City, id: &str) {
     let state = city.cluster.snapshot();
     let gone = state.evictions.values().map(|eviction| match eviction.unit {
@@ -201,7 +201,7 @@ async fn a_server_is_a_vm_with_a_display_name_and_metadata() {
     assert_eq!(vm["ssh_keys"][0], keypair["keypair"]["public_key"]);
     assert!(server.get("OS-EXT-SRV-ATTR:host").is_none());
 
-    // The second name gives the VM the name that it has already.
+    // Both display names map to the same platform name.
     for name in ["shop", "Shop"] {
         os.put(&format!("{NOVA}/servers/{id}"), json!({ "server": { "name": name } })).await.expect(200);
         assert_eq!(os.server(&id).await["name"], name);

@@ -12,7 +12,7 @@ use crate::{
 
 const MEMBER: UserId = UserId::from_u128(5);
 
-/// Returns the new object's id.
+/// Creates a directory object, and returns its id.
 async fn register(admin: &Client<'_>, plural: &str, body: Value) -> String {
     let made = admin.post(&format!("/identity/v3/{plural}"), body).await.expect(201);
     made.as_object().expect("the answer has this shape").values().next().expect("the answer has this shape")["id"].as_str().expect("the answer has this shape").to_owned()
@@ -151,7 +151,7 @@ async fn only_administrators_read_a_blob_and_an_ec2_credential_verifies_signatur
         assert!(text.contains(&id) && !text.contains("very secret"), "{text}");
     }
 
-    // Computed with Python's hmac.
+    // The expected signatures were computed with Python's hmac.
     let version_2 = (
         "R0VUCgoKVHVlLCAyNyBNYXIgMjAwNyAxOTozNjo0MiArMDAwMAovbWludXRlcy8xLnBkZg==",
         "wpkJGMa10umOnmgNMLtNJDeSjvg=",

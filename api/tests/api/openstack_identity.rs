@@ -105,7 +105,7 @@ async fn a_scoped_token_is_limited_to_its_project_and_ends_with_the_role() {
     let bearer = format!("Bearer {}", there.token);
     city.ask(Method::GET, "/v1/vms").header("authorization", &bearer).send().await.problem("token_refused");
 
-    // The scope is signed.
+    // The signature covers the scope, so a token with another token's scope is refused.
     let (token, scope) = (there.token.rsplit_once('.').unwrap().0, here.token.rsplit_once('.').unwrap().1);
     Client { city: &city, token: format!("{token}.{scope}") }.get(&vm).await.expect(401);
 
@@ -300,7 +300,7 @@ async fn what_is_not_implemented_is_refused() {
     city.keystone(both, Value::Null).await.expect(401);
 }
 
-/// The clock is paused, so no wait of the throttle ends.
+/// The clock is paused, so the throttle's delays never expire.
 #[tokio::test(start_paused = true)]
 async fn concurrent_logins_wait_for_their_turn_and_concurrent_guesses_are_throttled() {
     let city = City::risen().await;
@@ -312,7 +312,7 @@ async fn concurrent_logins_wait_for_their_turn_and_concurrent_guesses_are_thrott
     assert_eq!([count(401), count(429)], [6, 24]);
 }
 
-/// With a new API token of the member.
+/// Creates an API token for `member`, and returns a Keystone identity that uses it.
 async fn credential(city: &City, request: Value) -> Value {
     let secret = json!({ "secret": city.post("member", "/v1/api-tokens", request).await.ok()["token"] });
     json!({ "methods": ["application_credential"], "application_credential": secret })

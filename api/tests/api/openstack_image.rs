@@ -1,4 +1,4 @@
-//! Glance.
+//! Tests of Glance's API.
 
 use axum::{body::Body, http::Method};
 use scp_api::cluster::Consensus;
@@ -34,7 +34,7 @@ impl Client<'_> {
         self.ask(Method::PATCH, image).body(&media_type, steps.to_string()).send().await
     }
 
-    /// The image's next status.
+    /// Waits until the image's status differs from `before`, and returns it.
     async fn status_after(&self, image: &str, before: &str) -> Value {
         let mut applied = self.city.cluster.applied();
         loop {

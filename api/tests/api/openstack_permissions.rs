@@ -23,14 +23,14 @@ const MOUNTS: [&str; 7] = [
     "/database/v1.0/OWN/",
     "/load-balancer/v2/",
 ];
-/// Not in the table: a login and a logout, which every user may, and a route that refuses every caller.
+/// Routes that the table omits: login and logout, which every user may call, and one that refuses everyone.
 const EXEMPT: [&str; 3] = [
     "POST /identity/v3/auth/tokens",
     "DELETE /identity/v3/auth/tokens",
     "PUT /networking/v2.0/security-group-rules/{id}",
 ];
 
-/// axum lists a router's paths only in its debug output.
+/// Lists all routes by parsing the router's debug output, since axum exposes them nowhere else.
 fn routes(city: &City) -> BTreeSet<String> {
     let text = format!("{:?}", city.router).replace("{token_project}", "OWN");
     let is_served = |path: &&str| MOUNTS.iter().any(|mount| path.starts_with(mount));
@@ -66,7 +66,7 @@ struct Caller<'a> {
 }
 
 impl Caller<'_> {
-    /// `request` is a method, a path and perhaps a body.
+    /// Sends `request`, which consists of a method, a path and an optional body.
     async fn send(&self, request: &str) -> Reply {
         let request = request.replace("OWN", &self.project);
         let mut words = request.splitn(3, ' ');
@@ -94,7 +94,7 @@ async fn caller<'a>(city: &'a City, user: &str) -> Caller<'a> {
     }
 }
 
-/// The ids of what is there before the table is played.
+/// The ids of the objects that exist before the table is run.
 async fn given(city: &City) -> BTreeMap<String, String> {
     report(city, Report::Engines([(Engine::Postgres, "15.8".into())].into()));
     let outside = json!({ "name": "outside", "range": "192.0.2.8/29" });
@@ -109,7 +109,7 @@ async fn given(city: &City) -> BTreeMap<String, String> {
     given.into_iter().map(|(name, id)| (name.to_owned(), id)).collect()
 }
 
-/// Trove refuses a backup before the first automatic one.
+/// Completes the first automatic backups, before which Trove refuses a manual one.
 fn complete_backups(city: &City) {
     let mut state = city.cluster.state.lock().expect("no test panics with the lock");
     for id in state.storage.databases.keys().copied().collect::<Vec<_>>() {
@@ -118,7 +118,7 @@ fn complete_backups(city: &City) {
     }
 }
 
-/// Returns the ids of the project's objects, and the rows that failed.
+/// Runs the table. Returns the ids of the project's objects, and the rows that failed.
 async fn play(city: &City) -> (Vec<String>, Vec<String>) {
     let (member, reader, stranger) =
         (caller(city, "member").await, caller(city, "reader").await, caller(city, "stranger").await);
@@ -157,7 +157,7 @@ async fn play(city: &City) -> (Vec<String>, Vec<String>) {
     (own, failures)
 }
 
-/// The route with each of the values for its first parameter, if the owner finds that object, and for its second.
+/// Expands a route's parameters with `values`. The first parameter must name an object that the owner can find.
 async fn targets(owner: &Caller<'_>, route: &str, values: &[String]) -> Vec<String> {
     let fill = |route: &str, value: &str| {
         let (before, rest) = route.split_once('{')?;

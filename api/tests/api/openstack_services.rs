@@ -1,4 +1,4 @@
-//! Trove and Octavia.
+//! Tests of Trove's and Octavia's APIs.
 
 use scp_api::cluster::Consensus;
 use scp_model::{Report, Timestamp, database::Engine};

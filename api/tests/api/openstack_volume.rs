@@ -1,4 +1,4 @@
-//! Cinder.
+//! Tests of Cinder's API.
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ async fn outside(city: &City, user: &str, query: &str) -> Vec<v1::Holding> {
     said.holdings.into_iter().filter(|it| it.outside.is_some()).collect()
 }
 
-/// The second city's `atlas` is personal, and may be in GB, where the first one is.
+/// Two cities. The second's image `atlas` holds personal data, and is allowed in GB, the first city's country.
 async fn with_a_personal_image() -> (City, City) {
     let (asking, asked) = partners().await;
     asked.put("admin", RULES, rules("personal:eea,adequacy")).await.ok();
@@ -45,7 +45,7 @@ async fn with_a_personal_image() -> (City, City) {
     (asking, asked)
 }
 
-/// Moves the server that answers.
+/// Moves the responding server to another country.
 fn move_to(city: &City, country: &str) {
     let (node, country) = (city.cluster.node(), country.parse().expect("a country"));
     let update = UpdateNode { node, profile: NodeProfile { country, ..profile("n1") } };
@@ -100,7 +100,7 @@ async fn the_end_of_a_transfers_treaty_or_adequacy_decision_is_warned_of() {
     assert!(warns_of("the treaty with braga ends on 2026-01-01").await);
     change_treaty(&asked, |treaty| treaty.until = treaty.until.plus_ms(365 * 24 * 3_600_000));
     assert!(!warns_of("braga").await);
-    // It is the first of January.
+    // The test clock's date is 1 January 2026.
     for (ends, warns) in [("2026-04-02", false), ("2026-04-01", true)] {
         asked.put("admin", "/v1/legal-bases/GB", json!({ "basis": format!("adequacy:{ends}") })).await.ok();
         assert_eq!(warns_of(ends).await, warns);

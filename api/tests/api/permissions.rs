@@ -20,7 +20,7 @@ const USERS: [&str; 8] =
 
 struct Row {
     line: String,
-    /// For [`USERS`], for who is not logged in, and for the first four users in another city.
+    /// Whether each caller is permitted: [`USERS`], an anonymous caller, then the first four users from another city.
     may: Vec<bool>,
     question: Option<Question>,
     stays: bool,
@@ -73,7 +73,7 @@ impl Row {
         ask.header("content-length", &self.body.len().to_string()).body("application/json", self.body.clone())
     }
 
-    /// What is wrong with the answer to somebody who may, or may not.
+    /// Sends the request, and describes the mismatch if the response contradicts the expected permission.
     async fn wrong(&self, who: &str, may: bool, ask: Ask<'_>) -> Option<String> {
         let (parts, body) = ask.raw().await.into_parts();
         let is_endless = parts.headers.get("content-type").is_some_and(|it| it == "text/event-stream");
@@ -81,7 +81,7 @@ impl Row {
             to_bytes(if is_endless { Body::empty() } else { body }, usize::MAX).await.expect("a body");
         let (status, text) = (parts.status, String::from_utf8_lossy(&bytes));
         let is_served = self.told.as_ref().map_or(status.is_success(), |told| text.contains(told));
-        // What somebody may not see does not exist, also where a body names it.
+        // An object that the caller may not see is reported as unknown, even if the body names it.
         let is_unknown = ["project", "user"].iter().any(|it| text.contains(&format!(r#""field":"{it}""#)));
         let is_refused = [401, 403, 404].contains(&status.as_u16()) || is_unknown;
         let is_right = if may { is_served } else { !is_served && (is_refused || status.is_success()) };

@@ -125,7 +125,7 @@ pub(crate) async fn encrypted() -> (City, [NodeId; 3]) {
     (city, nodes)
 }
 
-/// The node has been locked for a while.
+/// Marks the node as having been locked for some time.
 fn lock(standing: &mut Standing, share_fault: Option<&str>) {
     let service = |name: &str| ServiceHealth { name: name.into(), ..ServiceHealth::default() };
     standing.keys = KeyStanding { is_locked: true, share_fault: share_fault.map(Into::into) };

@@ -67,7 +67,7 @@ async fn status_and_where_warn_from_90_days_before_a_decision_ends() {
     city.image("scans").await;
     let rules = json!({ "classes": ["personal"], "policy": ["personal:eea,adequacy"] });
     city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();
-    // It is the first of January.
+    // The test clock's date is 1 January 2026.
     for (ends, warns) in [("2026-04-02", false), ("2026-04-01", true)] {
         city.put("admin", "/v1/legal-bases/PT", json!({ "basis": format!("adequacy:{ends}") })).await.ok();
         for target in ["/v1/status", "/v1/where"] {

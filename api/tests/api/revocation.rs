@@ -27,7 +27,7 @@ enum Revocation {
     Token,
     User,
     Role,
-    /// From member to reader.
+    /// The user is demoted from member to reader.
     Demotion,
 }
 

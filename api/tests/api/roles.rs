@@ -7,7 +7,7 @@ use crate::city::City;
 
 const ALL: [&str; 8] = ["admin", "operator", "auditor", "manager", "member", "reader", "stranger", "nobody"];
 
-/// Each read, and who gets an answer; the others get 403 or 404.
+/// Read routes, each with the users who may call it; the others get 403 or 404.
 const READS: &[(&str, &[&str])] = &[
     ("/v1/status", &ALL),
     ("/v1/whoami", &ALL),
@@ -56,7 +56,7 @@ async fn every_read_is_answered_to_those_who_may_and_to_nobody_else() {
     }
 }
 
-/// Each write with a body that would do it, and who may; for the others nothing happens.
+/// Write routes, each with a valid body and the users who may call it; other users must change nothing.
 fn writes() -> Vec<(Method, &'static str, Value, &'static [&'static str])> {
     let size = json!({ "vcpus": 1, "memory_mib": 64, "disk_mib": 64 });
     vec![

@@ -58,7 +58,7 @@ impl Browser {
         self.ask(city, Method::GET, "/v1/whoami?consistency=stale").send().await.status.is_success()
     }
 
-    /// Tasks that end when an event stream and a download do.
+    /// Opens an event stream and a download, and returns tasks that end with them.
     async fn streams(&self, city: &City) -> Vec<JoinHandle<()>> {
         let mut open = Vec::new();
         for target in ["/v1/events/watch?project=default", "/v1/volumes/endless/content"] {
@@ -147,7 +147,7 @@ async fn no_other_origin_uses_a_session_or_logs_in() {
         ("origin", "https://10.0.0.1:8443", 200),
         ("sec-fetch-site", "same-origin", 200),
         ("sec-fetch-site", "none", 200),
-        // An application on the same address.
+        // The origin of a tenant's application at the console's IP address.
         ("origin", "https://10.0.0.1", 403),
         ("sec-fetch-site", "same-site", 403),
         ("sec-fetch-site", "cross-site", 403),

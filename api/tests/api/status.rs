@@ -62,7 +62,7 @@ async fn a_disk_that_fills_up_is_a_warning_in_time() {
     assert!(warnings[0]["message"].as_str().expect("a message").contains("% full"), "{warnings}");
 }
 
-/// A city of three voters, all of which answer and are well.
+/// A city of three voters, all reachable and healthy.
 pub async fn three() -> (City, [NodeId; 3]) {
     let city = City::new().await;
     let me = Consensus::node(&*city.cluster);
@@ -86,7 +86,7 @@ pub fn is_silent(city: &City, node: NodeId) {
     city.cluster.contacts.lock().expect("no panic").insert(node, Contact::Silent(Some(since)));
 }
 
-/// What an operator is told who asks that node alone, and the codes of its warnings.
+/// Reads the status as an operator, without a quorum check. Returns its summary and its warning codes.
 pub async fn stale(city: &City) -> (String, Vec<String>) {
     let status = city.get("operator", "/v1/status?consistency=stale").await.ok();
     let warnings = status["warnings"].as_array().expect("warnings");

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{ask::Reply, city::City};
 
-/// Whose token each column is, and its limits.
+/// The owner and the limits of the token for each column of the table.
 fn columns() -> Vec<(&'static str, Value)> {
     vec![
         ("admin", json!({})),
@@ -20,7 +20,7 @@ fn columns() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// `x`: done. `.`: refused, or not to be found.
+/// Expected outcomes. `x`: success. `.`: refused or not found.
 const TABLE: &str = "
     GET    /v1/whoami                         x x x x  x x x x  x
     GET    /v1/status                         x x x x  x x x x  x
@@ -121,7 +121,7 @@ async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
     assert_eq!(status(Method::GET, "/v1/vms/web").await, StatusCode::OK);
     city.delete("admin", "/v1/users/member/grants/default").await.ok();
     assert_eq!(status(Method::GET, "/v1/vms/web").await, StatusCode::NOT_FOUND);
-    // A new password ends logins, not programs.
+    // A new password revokes logins, but not API tokens.
     city.put("admin", "/v1/users/member/password", json!({ "password": "a wholly new sentence" })).await.ok();
     assert_eq!(status(Method::GET, "/v1/whoami").await, StatusCode::OK);
     city.delete("admin", "/v1/users/member").await.ok();
@@ -155,7 +155,7 @@ async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
     };
     assert_eq!(entry("stop vm web")["api_token"], "ci");
     assert_eq!(entry("create api token ci: user = member").get("api_token"), None);
-    // Its use is written down once, beside the request.
+    // The token's use is recorded once, asynchronously.
     let used = || city.cluster.snapshot().tenancy.api_tokens.values().all(|token| token.used_at.is_some());
     for _ in 0..1000 {
         if used() {

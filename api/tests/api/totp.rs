@@ -31,7 +31,7 @@ async fn enrolled_with_codes() -> (City, String, Vec<String>) {
     let enable = json!({ "secret": secret, "code": code(&city, &secret), "password": PASSWORD });
     let user = city.put("member", ROUTE, enable).await.ok();
     assert_eq!(user["has_totp"], true);
-    // The enrolment has used the present code.
+    // Advance to the next TOTP code, because the enrolment has used the current one.
     city.cluster.advance_ms(30_000);
     (city, secret, serde_json::from_value(user["recovery_codes"].clone()).expect("a list of codes"))
 }

@@ -23,7 +23,7 @@ use crate::{
     wire::Served,
 };
 
-/// Closes each connection after so many bytes from the client, and counts them.
+/// A proxy that closes each connection after `after` bytes from the client, and counts them in `sent`.
 async fn cutting_proxy(listener: TcpListener, to: std::net::SocketAddr, after: u64, sent: Arc<AtomicU64>) {
     while let Ok((mut client, _)) = listener.accept().await {
         let mut server = TcpStream::connect(to).await.expect("it listens");

@@ -228,7 +228,7 @@ async fn a_vm_through_the_client_from_its_image_to_its_console() {
 async fn a_watch_that_comes_too_late_pages_and_metrics_over_the_wire() {
     let served = Served::new().await;
     let reader = served.client("reader");
-    // Nothing of this city's is that young: the sequence is another's.
+    // A sequence number beyond this city's newest event must come from another city.
     let mut watch = reader.watch(EventQuery { after: Some(999_999), ..EventQuery::default() });
     let Ok(Watched::Resync(resync)) = watch.next().await else { panic!("it is told to look again") };
     assert_eq!(resync.asked, 999_999);
@@ -337,7 +337,7 @@ async fn only_the_citys_own_authority_is_trusted() {
     assert!(Client::https(Vec::<String>::new(), &stranger.issuer.pem()).is_err());
 }
 
-/// A node in a runtime of its own: it vanishes, with its connections, when it is killed.
+/// A node in its own runtime, so that killing it also drops its connections.
 struct Node {
     address: SocketAddr,
     runtime: tokio::runtime::Runtime,
@@ -363,7 +363,7 @@ impl Node {
     }
 }
 
-/// A client of these nodes, the first of which is asked first.
+/// A client that tries these nodes in order.
 fn client_of(nodes: [&Node; 2], city: &City, authority: &Authority, user: &str) -> Client {
     let addresses = nodes.map(|node| node.address.to_string());
     Client::https(addresses, &authority.issuer.pem()).expect("a certificate").with_token(city.token(user))
@@ -378,7 +378,7 @@ async fn a_watch_goes_on_when_its_node_stops() {
     let mut watch = client.watch(EventQuery { subject_kind: Some("vm".into()), ..EventQuery::default() });
     assert!(matches!(watch.next().await, Ok(Watched::Ready(_))));
     first.kill();
-    // Happens while nobody watches; the second node tells it.
+    // This event occurs while the watch is disconnected; the second node must deliver it.
     city.by("member", axum::http::Method::POST, &format!("/v1/vms/{vm}/stop")).send().await.ok();
     let event = loop {
         match watch.next().await.expect("it goes on") {

@@ -1,4 +1,4 @@
-//! What a workflow needs from the program that runs it.
+//! The interface between a workflow and the program that runs it.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Attempt {
     pub operation: Uuid,
-    /// The first attempt is 1.
+    /// The attempt's number, starting at 1.
     pub number: u32,
 }
 
@@ -32,7 +32,7 @@ pub trait Host: Sync {
     fn waiting(&self, text: Option<String>);
     /// How long each wait may take.
     fn wait_limit(&self) -> Duration;
-    /// Extends that limit for work that is known to be slow.
+    /// Extends the wait limit for work that is known to be slow.
     fn extend_wait(&self, seconds: u64);
     /// Reboots a server once, however many attempts call this, and waits until it is back. Publishes the operation.
     async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot>;

@@ -166,7 +166,7 @@ impl From<Problem> for Error {
     }
 }
 
-/// Returns `None` if the object does not exist.
+/// Converts a "not found" error to `None`.
 pub fn found<T>(response: Result<T, ClientError>) -> Result<Option<T>, Error> {
     match response.map_err(Error::from) {
         Err(error) if error.exit == Exit::NotFound => Ok(None),

@@ -1,4 +1,4 @@
-//! A push: creates an application's databases and shares, imports its dump, and creates its release. [`scp_package::push`] decides.
+//! A push: creates an application's databases and shares, imports its dump, and creates its release. [`scp_package::push`] plans it.
 //!
 //! The release publishes the operation. Its rollout is the scheduler's work.
 
@@ -228,7 +228,7 @@ pub async fn check_capacity(
     }
 }
 
-/// Returns when an existing database accepts the binding's login and has the dump.
+/// Prepares an existing database for a binding, and returns once it accepts the login and has the dump.
 pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> Result<AppBind> {
     let client = host.client().await?;
     let database = client.get_resource(&wanted.name, owner.project.as_deref()).await?;

@@ -99,7 +99,7 @@ pub async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Resu
     host.save("before", &json).await.map(|()| before)
 }
 
-/// Returns when the other nodes can do without the server.
+/// Drains the server if necessary, and waits until the other nodes can work without it.
 pub async fn vacate(
     restart: &NodeRestart,
     host: &dyn Host,

@@ -46,7 +46,7 @@ pub fn describe(it: &DatabaseUpgrade) -> String {
     format!("from {} to {}: {doing}{message}", it.from, it.to)
 }
 
-/// What keeps the members from running, as a continuation of a line of progress.
+/// Describes why the members are not running, as a suffix for a progress line.
 fn obstacles(database: &Database) -> String {
     let failing = database.members.iter().filter(|it| it.phase == "failing" || !it.up).map(|it| {
         format!(

@@ -6,7 +6,7 @@ use super::{Client, Result, send::Call};
 use crate::v1::{Annotations, AnnotationsChange, OneQuery};
 
 impl Client {
-    /// `kind` is singular, such as `vm` or `security_group`.
+    /// Changes an object's annotations. `kind` is singular, such as `vm` or `security_group`.
     pub async fn annotate(
         &self,
         kind: &str,

@@ -1,4 +1,4 @@
-//! Applications and their router, beyond what all resources have.
+//! Client methods for applications and their router, apart from the generic resource methods.
 
 use bytes::Bytes;
 use futures::Stream;
@@ -22,7 +22,7 @@ impl Client {
         self.json(Call::new(Method::GET, &["v1", "apps", app, "env"]).query(&within(project))).await
     }
 
-    /// A `collection` is `apps` or `load-balancers`.
+    /// Returns log lines. `collection` is `apps` or `load-balancers`.
     pub async fn app_log(&self, collection: &str, name: &str, query: &AppLogQuery) -> Result<AppLog> {
         self.json(Call::new(Method::GET, &["v1", collection, name, "log"]).query(query)).await
     }
@@ -37,7 +37,7 @@ impl Client {
         self.bytes(Call::new(Method::DELETE, &path).query(&within(project))).await.map(drop)
     }
 
-    /// The tar.zst of a release.
+    /// Downloads the tar.zst archive of a release.
     pub async fn app_package(
         &self,
         app: &str,
@@ -65,7 +65,7 @@ impl Client {
         Ok(signed.text)
     }
 
-    /// The tar.zst of a published application.
+    /// Downloads the tar.zst archive of a published application.
     pub async fn catalog_package(&self, name: &str) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
         Ok(self.download(&["v1", "catalog", name, "package"], Vec::new()).await?.1)
     }

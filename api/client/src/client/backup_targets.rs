@@ -72,12 +72,12 @@ impl Client {
         self.json(Call::new(Method::GET, &["v1", "backups"]).query(query)).await
     }
 
-    /// Does not wait for the operation.
+    /// Starts a restore, and returns its operation without waiting for it.
     pub async fn restore_backup(&self, request: &BackupRestore) -> Result<Operation> {
         self.json(Call::new(Method::POST, &["v1", "backups", "restore"]).body(request)).await
     }
 
-    /// `schedule` is an id. Does not wait for the operation.
+    /// Starts a restore of a schedule's backup without waiting for it. `schedule` is an id.
     pub async fn restore_scheduled_backup(
         &self,
         schedule: &str,
@@ -87,7 +87,7 @@ impl Client {
             .await
     }
 
-    /// Does not wait for the operation.
+    /// Starts a test restore, and returns its operation without waiting for it.
     pub async fn prove_backup(&self, request: &BackupProve) -> Result<Operation> {
         self.json(Call::new(Method::POST, &["v1", "backups", "prove"]).body(request)).await
     }

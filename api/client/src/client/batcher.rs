@@ -45,7 +45,7 @@ pub(super) struct Batcher {
 struct Gathering {
     waiting: Vec<Waiting>,
     batches: usize,
-    /// The node that executed the last batch, or would have executed it with one hop fewer.
+    /// The leader's address, learnt from the last batch. Sending batches there saves a hop.
     leader: Option<String>,
 }
 

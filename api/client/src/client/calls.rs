@@ -49,7 +49,7 @@ pub(super) fn made(id: &Option<String>) -> Option<String> {
     Some(id.clone().unwrap_or_else(|| Uuid::now_v7().to_string()))
 }
 
-/// Access.
+/// Login, status, audit and treaties.
 impl Client {
     /// Logs in. The token goes into [`Client::with_token`].
     pub async fn login(&self, request: &TokenRequest) -> Result<Token> {
@@ -82,7 +82,7 @@ impl Client {
         self.json(call).await
     }
 
-    /// A treaty for another city to accept.
+    /// Creates a treaty offer for another city to accept.
     pub async fn offer_treaty(&self, request: &TreatyOffer) -> Result<TreatyOffered> {
         self.create(&["v1", "treaties", "offer"], request).await
     }
@@ -165,7 +165,7 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", "nodes", node, "restart"]).query(&query)).await
     }
 
-    /// Also works without a quorum.
+    /// Shuts down the whole city, even without a quorum.
     pub async fn shut_down_city(&self, request: &crate::v1::ShutdownRequest) -> Result<crate::v1::Shutdown> {
         self.json(Call::new(Method::POST, &["v1", "shutdown"]).body(request)).await
     }
@@ -299,7 +299,7 @@ impl Client {
         self.bytes(Call::new(Method::GET, &["v1", "databases", database, "ca"]).query(query)).await
     }
 
-    /// The end of what a member of a database wrote to its log.
+    /// Returns the end of a database member's log.
     pub async fn database_log(&self, database: &str, query: &DatabaseLogQuery) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "databases", database, "log"]).query(query)).await
     }
@@ -416,7 +416,7 @@ impl Client {
     }
 }
 
-/// The verbs that the routes have in common.
+/// Request helpers that the route methods share.
 impl Client {
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
         self.json(Call::new(Method::GET, path)).await

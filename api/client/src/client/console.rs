@@ -44,7 +44,7 @@ pub struct Console {
 }
 
 impl Console {
-    /// Carries bytes both ways until one side has ended.
+    /// Copies bytes between the console and `stream`, in both directions, until one side closes.
     pub async fn carry(self, stream: impl AsyncRead + AsyncWrite) -> Result<()> {
         let Self { mut input, mut output } = self;
         let (mut from, mut to) = tokio::io::split(stream);
@@ -138,7 +138,7 @@ impl Client {
         }
     }
 
-    /// Opens the terminal of a task that waits for one.
+    /// Attaches to the terminal of a task that is waiting for a client.
     pub async fn task_terminal(&self, app: &str, project: Option<&str>, task: u64) -> Result<Console> {
         let query = OneQuery { project: project.map(Into::into), consistency: None };
         self.socket(&["v1", "apps", app, "tasks", &task.to_string(), "terminal"], &pairs(&query)).await

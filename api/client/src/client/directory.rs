@@ -1,4 +1,4 @@
-//! What administrators have registered through OpenStack's identity service.
+//! Client methods for the entries that administrators registered through OpenStack's identity service.
 
 use super::{Client, Result};
 use crate::v1::Directory;

@@ -14,7 +14,7 @@ impl Client {
         self.get(&["v1", "disks"]).await
     }
 
-    /// The disks that a server has, with what is on them.
+    /// Lists a server's disks and their contents.
     pub async fn list_devices(&self, node: &str) -> Result<List<Device>> {
         self.get(&["v1", "nodes", node, "devices"]).await
     }

@@ -16,7 +16,7 @@ use super::{
 use crate::v1::{self, List, ListQuery, Operation, OperationPhase};
 
 const POLL: Backoff = Backoff::from_millis(50, 500);
-/// A client waits for an unavailable city for this many of its deadlines, which by default outlasts a restart of `scpd`.
+/// Maximum wait for an unavailable city, in multiples of the deadline. By default it outlasts a restart of `scpd`.
 const UNAVAILABLE_DEADLINES: u32 = 4;
 
 pub(super) type Observer = Arc<dyn Fn(&Operation) + Send + Sync>;
@@ -65,7 +65,7 @@ impl Client {
         Ok(stored.id)
     }
 
-    /// The bytes from `offset` on of a file that a workflow has written, and their number.
+    /// Streams a workflow's output file from `offset` on, and returns the remaining length too.
     pub async fn read_file(
         &self,
         id: &str,
@@ -96,7 +96,7 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", "operations", id, "cancel"])).await
     }
 
-    /// Returns an operation when it has succeeded, or its error. After any other error it may still run.
+    /// Waits for an operation to end, and returns it or its error. If the wait itself fails, the operation may still run.
     pub async fn wait_for_operation(&self, mut operation: Operation) -> Result<Operation> {
         let (mut pause, mut available_at) = (None, Instant::now());
         loop {

@@ -53,7 +53,7 @@ impl Client {
         self.create(&["v1", "tokens", "exchange"], request).await
     }
 
-    /// Ends this client's access token.
+    /// Revokes this client's access token.
     pub async fn logout(&self) -> Result<()> {
         self.delete(&["v1", "tokens"], None).await
     }

@@ -52,7 +52,7 @@ impl Client {
         self.json(Call::new(Method::PUT, &["v1", "controller"]).body(set)).await
     }
 
-    /// The holdings as a text that is signed: see [`crate::signed`].
+    /// Returns the data locations as a signed document: see [`crate::signed`].
     pub async fn get_where_signed(&self, query: &WhereQuery) -> Result<SignedText> {
         self.json(Call::new(Method::GET, &["v1", "where", "signed"]).query(query)).await
     }

@@ -32,11 +32,11 @@ use crate::{problem::Code, v1};
 
 /// Size of each read from the file.
 const READ_BYTES: usize = 256 << 10;
-/// An upload has no deadline. Its node hangs if it takes no bytes and answers no probe this many times in a row.
+/// Number of consecutive unanswered probes without progress after which a node counts as hung. Uploads have no deadline.
 const SILENT_PROBES_MAX: u32 = 6;
 /// The time between probes, and the time to answer one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// A client that reaches no node waits for its network for this many of its deadlines: five minutes by default.
+/// Maximum wait while no node is reachable, in multiples of the deadline: five minutes by default.
 const OFFLINE_DEADLINES: u32 = 10;
 /// An upload is given up after this many resumptions in a row that delivered nothing.
 const FRUITLESS_MAX: u32 = 5;
@@ -72,7 +72,7 @@ impl Piece {
         Ok(ReaderStream::with_capacity(file.take(self.length()), READ_BYTES))
     }
 
-    /// Fails if the file has been written to since, which makes the data that was read useless.
+    /// Fails if the file has changed since the upload started, which invalidates the data already read.
     fn check(&self) -> io::Result<()> {
         let now = std::fs::metadata(&self.file)?;
         let of = |meta: &Metadata| (meta.len(), meta.modified().ok());
@@ -85,7 +85,7 @@ impl Piece {
     }
 }
 
-/// The bytes from the position in `sent` on, which it advances.
+/// Builds a request body that starts at offset `sent`, and advances `sent` as it is read.
 fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
     let (all, total) = (pieces.to_vec(), pieces.iter().map(Piece::length).sum());
     let (mut rest, mut skip) = (all.clone(), sent.load(Ordering::Relaxed));
@@ -98,7 +98,7 @@ fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
     Body::wrap_stream(stream::iter(rest).then(Piece::read).try_flatten().and_then(move |chunk| {
         let sent = sent.fetch_add(chunk.len() as u64, Ordering::Relaxed) + chunk.len() as u64;
         progress(sent, total);
-        // The node accepts nothing until it has the last bytes.
+        // Check for changed files before the last bytes, without which the node accepts nothing.
         let checked = if sent < total { Ok(()) } else { all.iter().try_for_each(Piece::check) };
         std::future::ready(checked.map(|()| chunk))
     }))

@@ -23,7 +23,7 @@ use crate::v1::{self, Consistency, Problem};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that accepted the request and is silent for this long (stalled, cut off) is skipped.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than a node allows for any request.
+/// Attempt timeout for slow calls. It exceeds a node's time limit for any request.
 pub(super) const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
 /// Ping interval. Without pings, new requests would keep using a connection that died when the client's
 /// address changed.
@@ -42,7 +42,7 @@ pub(super) fn builder() -> reqwest::ClientBuilder {
         .user_agent(concat!("scp-client/", env!("CARGO_PKG_VERSION")))
 }
 
-/// The error with its causes, which is where the useful part is.
+/// Formats an error with its chain of causes, which hold the useful details.
 pub(super) fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

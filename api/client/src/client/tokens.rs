@@ -32,7 +32,7 @@ impl Client {
     }
 }
 
-/// Calls that servers make.
+/// Join tokens and the approval of new servers.
 impl Client {
     pub async fn list_join_tokens(&self, query: ListQuery) -> Result<List<JoinToken>> {
         self.list(&["v1", "join-tokens"], &query).await
@@ -59,7 +59,7 @@ impl Client {
         self.json(Call::new(Method::PUT, &["v1", "join-approval"]).body(&setting)).await
     }
 
-    /// Approves a server that waits, by its id or name.
+    /// Approves a server that is waiting to join. `node` is its id or name.
     pub async fn approve_join(&self, node: &str) -> Result<JoinApplicant> {
         self.create(&["v1", "join-approval", "approve"], &JoinApprove { node: node.into() }).await
     }

@@ -48,7 +48,7 @@ impl Client {
         self.bytes(Call::new(Method::GET, &["v1", "hosted-vaults", city, "state"]).query(&moment)).await
     }
 
-    /// [`Self::hosted_vault_state`] as its length and a stream.
+    /// Like [`Self::hosted_vault_state`], but returns the length and a stream.
     pub async fn export_hosted_vault(
         &self,
         city: &str,

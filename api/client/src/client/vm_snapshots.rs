@@ -12,7 +12,7 @@ fn within(project: Option<&str>) -> OneQuery {
 }
 
 impl Client {
-    /// Takes as long as copying the VM's disks.
+    /// Creates a snapshot, which can take as long as copying the VM's disks.
     pub async fn create_vm_snapshot(
         &self,
         vm: &str,

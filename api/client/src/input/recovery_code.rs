@@ -92,7 +92,7 @@ pub fn parse_key(text: &str) -> Result<PublicKey, String> {
 mod tests {
     use super::*;
 
-    /// From Python's `hashlib` and OpenSSL's Ed25519.
+    /// Test vector, computed with Python's `hashlib` and OpenSSL's Ed25519.
     const CODE: &str = "AAAQE-AYEAU-DAOCA-JBIFQ-YDIOB-4IBCE-QT6XQ-SRAFM";
     const KEY: &str = "f5e12880ac7cf7b07298d4ab6e42220578365bae220d7129d1d05362d1e72ce5";
 

@@ -99,7 +99,7 @@ pub fn is_key(text: &str) -> bool {
 /// The key as one line for `authorized_keys`.
 ///
 /// # Errors
-/// What it is instead.
+/// If the text is not a public key. The error names the kind of text that was found.
 pub fn read(text: &str) -> Result<String, KeyError> {
     if text.contains("PRIVATE KEY") || text.contains("PuTTY-User-Key-File") {
         return Err(KeyError::Private);
@@ -200,7 +200,7 @@ fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyE
     Ok(if comment.is_empty() { format!("{is} {key}") } else { format!("{is} {key} {comment}") })
 }
 
-/// A pair as the files that `ssh-keygen` would have written.
+/// A key pair, in the file formats of `ssh-keygen`.
 pub struct Pair {
     /// One line for `authorized_keys`.
     pub public: String,

@@ -24,7 +24,7 @@ pub enum TextError {
     OtherEncoding { line: usize, byte: u8 },
 }
 
-/// The text in a file, as UTF-8 with a newline behind each line, whatever it was saved with.
+/// Decodes a file's bytes to UTF-8 with Unix line endings.
 ///
 /// # Errors
 /// Where the encoding cannot be told from the bytes.

@@ -145,7 +145,7 @@ pub fn quota_command(project: &str, resource: QuotaResource, amount: u64) -> Str
     ["scpctl", "project", "quota", project, &option].join(" ")
 }
 
-/// The command that shows a thing. Tokens and the city have no `show` of their own.
+/// The command that shows an object. Tokens and the city have no `show` of their own.
 fn see(kind: &str, name: &str) -> String {
     match kind {
         "city" => "scpctl status".to_owned(),

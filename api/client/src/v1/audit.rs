@@ -129,7 +129,7 @@ pub struct AuditCountersignature {
     pub document: String,
 }
 
-/// What a city signs for a partner city.
+/// The statement about its audit log that a city signs for a partner city.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditStatement {
     /// The city's data controller, if set.

@@ -1,4 +1,4 @@
-//! Single files from a backup.
+//! Types for reading individual files from a backup.
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::Path};
 
@@ -35,9 +35,9 @@ pub struct BackupFilesQuery {
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum FileRecord {
     Backup(FilesOrigin),
-    /// A directory comes before its contents.
+    /// A file or directory. A directory precedes its contents.
     Entry(SavedFile),
-    /// This many bytes of the last entry follow the line.
+    /// Announces a block of the last entry's contents, which follows this line.
     Data {
         bytes: usize,
     },
@@ -66,13 +66,13 @@ pub struct FilesOrigin {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedFile {
-    /// Relative to the requested path; empty for that path itself.
+    /// The file's path relative to the requested path; empty for the requested path itself.
     pub path: SavedPath,
     pub kind: SavedFileKind,
-    /// 0 unless it is a regular file.
+    /// Size of a regular file; 0 for other kinds.
     pub size_bytes: u64,
     pub mode: u32,
-    /// Absent for a directory that only leads to a mount point.
+    /// Modification time; absent for a directory that only leads to a mount point.
     pub modified_at: Option<Time>,
     /// The target of a symbolic link.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! What administrators have registered through OpenStack's identity service.
+//! Entries that administrators registered through OpenStack's identity service.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,4 @@
-//! What a project's VMs may reach in the servers' networks.
+//! Egress rules: the destinations in the servers' networks that a project's VMs may reach.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

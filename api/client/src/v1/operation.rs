@@ -5,7 +5,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::{Problem, Reference, Time};
 
-/// The header of RFC 7240.
+/// The `Prefer` header (RFC 7240).
 pub const PREFER: &str = "prefer";
 /// With this preference, a route that starts an operation answers 202 instead of waiting for it.
 pub const RESPOND_ASYNC: &str = "respond-async";

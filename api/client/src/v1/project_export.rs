@@ -1,4 +1,4 @@
-//! What an export of a project needs beyond the routes of its resources.
+//! Types for project exports, in addition to those of the exported resources.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Directories whose people can log in, and logins through the console.
+//! Identity providers (user directories), and logins through the console.
 
 use std::{collections::BTreeMap, fmt};
 

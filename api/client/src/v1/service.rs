@@ -1,4 +1,4 @@
-//! Whether applications, databases, shares and VMs answer requests.
+//! Probe results: whether applications, databases, shares and VMs answer requests.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -114,7 +114,7 @@ struct MigrateLive {
     host: Option<String>,
     #[serde(default, deserialize_with = "input::boolean")]
     block_migration: Option<bool>,
-    /// Applies only to a block migration.
+    /// Ignored, because it applies only to a block migration.
     #[serde(rename = "disk_over_commit", default, deserialize_with = "input::boolean")]
     _disk_over_commit: Option<bool>,
 }
@@ -155,7 +155,7 @@ struct Rebuild {
     #[serde(rename = "imageRef")]
     image: String,
     metadata: Option<metadata::Metadata>,
-    /// If absent, the new disk has no password.
+    /// The administrator's password. If absent, the new disk has none.
     #[serde(rename = "adminPass")]
     admin_password: Option<String>,
     #[serde(default, deserialize_with = "input::boolean")]

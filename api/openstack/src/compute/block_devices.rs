@@ -62,7 +62,7 @@ struct Device {
     is_deleted_with_server: bool,
 }
 
-/// The disks of one server, with everything looked up.
+/// The disks of one server, with all references resolved.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Disks {
     /// The image of the server's own disk, or `None` if it boots from `boot`.

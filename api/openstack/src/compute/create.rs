@@ -60,7 +60,7 @@ struct NewServer {
     return_reservation_id: Option<bool>,
     #[serde(default, deserialize_with = "input::boolean")]
     config_drive: Option<bool>,
-    /// No password is generated, so none is returned.
+    /// The administrator's password. If absent, none is generated or returned.
     #[serde(rename = "adminPass")]
     admin_password: Option<String>,
     /// Accepted because clients send these fields as empty lists.

@@ -60,7 +60,7 @@ pub(super) async fn list_pools(os: Os) -> Reply {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Allocation {
-    /// Defaults to the first pool.
+    /// The pool to allocate from; by default the first.
     pool: Option<String>,
 }
 

@@ -35,7 +35,7 @@ struct Row {
     used: u64,
 }
 
-/// The limits of a project, or the defaults.
+/// Returns a project's limits, or the default limits if `project` is `None`.
 fn rows(os: &Os, project: Option<ProjectId>) -> BTreeMap<&'static str, Row> {
     let state = &os.state;
     let quota =
@@ -127,7 +127,7 @@ pub(super) async fn update(mut os: Os, Id(id): Id, query: Query, body: Envelope)
 
 pub(super) async fn limits(os: Os, mut query: Query) -> Reply {
     let project = os.project_or_own(query.take("tenant_id").or(query.take("project_id")).as_deref())?;
-    // Nothing is ever reserved.
+    // Ignore `reserved`: the platform never reserves quota.
     query.take("reserved");
     query.finish()?;
     let (rows, mut absolute) = (rows(&os, Some(project)), Map::new());

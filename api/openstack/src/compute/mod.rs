@@ -60,7 +60,7 @@ const EXTENSIONS: [(&str, &str); 14] = [
     ("os-user-data", "User data for cloud-init"),
     ("os-volumes", "Volumes and their attachments"),
 ];
-/// When this list last changed.
+/// Time of the last change to `EXTENSIONS`.
 const EXTENSIONS_UPDATED: &str = "2026-12-26T00:00:00Z";
 
 pub(super) fn routes() -> Router<Cloud> {

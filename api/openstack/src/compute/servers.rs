@@ -26,7 +26,7 @@ const REGEX_BYTES_MAX: usize = 1 << 20;
 const SORT_KEYS: [&str; 8] =
     ["id", "uuid", "created_at", "updated_at", "display_name", "vm_state", "availability_zone", "key_name"];
 
-/// The conditions of a list. All must hold.
+/// The filters of a server list. A server must match all of them.
 struct Filter {
     /// `None` matches all projects.
     project: Option<ProjectId>,
@@ -143,7 +143,7 @@ pub(super) async fn show(os: Os, Id(id): Id) -> Reply {
     ok(&json!({ "server": Viewer::new(&os).server(os.vm(&id)?, Detail::Extended) }))
 }
 
-/// The body that follows an update or a rebuild.
+/// The response body for an update or a rebuild.
 pub(super) fn basic(os: &Os, id: VmId) -> Result<Value> {
     Ok(json!({ "server": Viewer::new(os).server(os.vm(&id.to_string())?, Detail::Basic) }))
 }

@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 use super::{Link, bookmark, flavors, links, status::Status};
 use crate::{Os, hex, time};
 
-/// Attributes among a VM's annotations.
+/// Names of attributes that are stored in a VM's annotations.
 pub(super) const ACCESS_IPV4: &str = "accessIPv4";
 pub(super) const ACCESS_IPV6: &str = "accessIPv6";
 pub(super) const CREATE_REQUEST: &str = "request_id";

@@ -111,7 +111,7 @@ impl Collection {
         }
     }
 
-    /// Adds the fields that are not stored.
+    /// Adds the computed fields to an entry's view.
     fn completed(self, os: &Os, mut view: Value) -> Value {
         view["links"] = links(os, self.plural, view["id"].as_str().unwrap_or_default());
         let more = match self.kind {
@@ -161,7 +161,7 @@ impl Collection {
         ok(&json!({ (self.kind.word()): view }))
     }
 
-    /// An entry that can be changed. It does not check the caller's permission.
+    /// Finds a mutable entry, without checking the caller's permission.
     pub(super) fn find<'a>(self, os: &'a Os, id: &str) -> Result<&'a Entry> {
         let word = self.kind.word();
         if self.own(os).iter().any(|view| view["id"] == id) {
@@ -201,7 +201,7 @@ impl Collection {
         }
     }
 
-    /// The entry with the given fields on top of `base`.
+    /// Builds an entry from `base`, overridden by the given fields.
     fn entry(self, os: &Os, id: &str, base: Value, given: &Fields) -> Result<Entry> {
         let mut fields = given.clone();
         if fields.remove("id").is_some_and(|given| given != id) {

@@ -13,7 +13,7 @@ use super::check_name;
 use crate::{Fault, Result};
 
 const DEFAULT_NAME: &str = "Default";
-/// The attribute of a user or project that is not in the default domain.
+/// Attribute that stores the domain of a user or project outside the default domain.
 const ATTRIBUTE: &str = "domain_id";
 
 fn registered<'a>(state: &'a State, id: &str) -> Option<&'a Domain> {
@@ -79,7 +79,7 @@ pub(super) fn check(state: &State, id: &str, domain: &Domain) -> Result<()> {
     }
 }
 
-/// A domain in a login.
+/// A reference to a domain in a login request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NamedDomain {

@@ -63,7 +63,7 @@ pub(super) fn routes() -> Router<Cloud> {
     router
 }
 
-/// A user or project inside another object.
+/// Builds the JSON reference to a user or project that other objects embed.
 fn reference(state: &State, subject: Subject, id: Uuid) -> Value {
     let domain = domains::reference(state, domains::of(state, subject));
     json!({ "id": hex(id), "name": state.display_name(subject), "domain": domain })

@@ -1,4 +1,4 @@
-//! Credentials of the type `ec2`. An object store elsewhere asks whose key signed a request of S3's protocol.
+//! Credentials of the type `ec2`, with which an external object store finds out who signed an S3 request.
 
 use data_encoding::{BASE64, BASE64URL, HEXLOWER};
 use ring::hmac::{self, HMAC_SHA1_FOR_LEGACY_USE_ONLY, HMAC_SHA256, Key};

@@ -17,7 +17,7 @@ use super::{DEFAULT_PROJECT, check_name, check_no_options, domains, links, proje
 use crate::{Envelope, Fault, Id, Os, Query, Reply, Result, V1, created, empty, hex, input, ok};
 
 const EMAIL: &str = "email";
-/// Text that Keystone stores and does not interpret.
+/// Attribute for a user's `project_id`, which Keystone stores and does not interpret.
 const PROJECT_ID: &str = "project_id";
 
 #[derive(Deserialize)]

@@ -106,7 +106,7 @@ async fn progress(os: &mut Os, id: ImageId, from: Pending, to: Pending) -> Resul
 
 pub(super) struct Data {
     pub(super) bytes: ByteStream,
-    /// Raw is stored as it is; the other formats are detected again.
+    /// The data's format. Raw data is stored unchanged; other formats are detected again.
     pub(super) format: ImageFormat,
 }
 

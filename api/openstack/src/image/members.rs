@@ -1,4 +1,4 @@
-//! The projects with which an image is shared. The owner adds and removes them; each answers for itself.
+//! The projects with which an image is shared. The owner adds and removes them; each accepts or rejects the image.
 
 use axum::http::StatusCode;
 use scp_model::{
@@ -90,7 +90,7 @@ pub(super) async fn add(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 #[serde(deny_unknown_fields)]
 struct Answer {
     status: String,
-    /// openstacksdk repeats the URL's member.
+    /// Accepted because openstacksdk repeats the member from the URL in the body.
     member: Option<String>,
 }
 

@@ -38,7 +38,7 @@ use super::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, 
 const DISK_FORMAT: &str = "disk_format";
 const CONTAINER_FORMAT: &str = "container_format";
 const HIDDEN: &str = "os_hidden";
-/// `shared` or `private`. They differ only once the image has members.
+/// Attribute that stores `shared` or `private`. The two differ only once the image has members.
 const VISIBILITY: &str = "visibility";
 
 pub(super) fn routes() -> Router<Cloud> {

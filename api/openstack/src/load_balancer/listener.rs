@@ -34,7 +34,7 @@ fn fixed() -> Value {
     })
 }
 
-/// The protocols that a TCP relay serves.
+/// Refuses a protocol that a TCP relay cannot serve.
 pub(super) fn check_protocol(protocol: &str) -> Result<()> {
     match protocol {
         "TCP" | "HTTP" | "HTTPS" => Ok(()),

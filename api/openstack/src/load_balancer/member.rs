@@ -1,4 +1,4 @@
-//! Members: servers of the project, each at the first address of its first port. All of a pool listen at one port.
+//! Pool members: servers of the project, each at the first address of its first port. A pool's members share one TCP port.
 
 use std::net::IpAddr;
 

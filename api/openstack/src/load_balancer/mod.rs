@@ -1,6 +1,6 @@
 //! The core of Octavia v2 on the platform's load balancers.
 //!
-//! One of the platform's has at most one listener, one pool and one health monitor. They and the members are [parts](parts) of its
+//! A platform load balancer has at most one listener, one pool and one health monitor. They and the members are [parts](parts) of its
 //! spec, with ids that follow from its own. Those that share a VIP port are one load balancer of Octavia, which has the id and the
 //! name of the oldest. Every change takes effect with its command, so nothing is ever `PENDING`.
 

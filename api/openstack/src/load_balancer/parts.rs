@@ -1,4 +1,4 @@
-//! What listeners, pools, members and health monitors share: ids, texts, and the change of their load balancer.
+//! Code shared by listeners, pools, members and health monitors: ids, text fields, and load balancer updates.
 
 use scp_client::problem::shown;
 use scp_model::{
@@ -155,7 +155,7 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    /// The fields that all parts have, with `own` and the `fixed` ones. The times are the load balancer's.
+    /// Builds a part's view from the common, `own` and `fixed` fields, with the load balancer's timestamps.
     pub(super) fn view(self, part: Part, own: Value, fixed: Value) -> Value {
         let Self { os, resource, .. } = self;
         let common = json!({

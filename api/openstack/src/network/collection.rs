@@ -1,4 +1,4 @@
-//! What all of Neutron's collections share: routes, bulk creation, the common attributes, and errors.
+//! Code shared by Neutron's collections: routes, bulk creation, the common attributes, and errors.
 
 use std::{collections::BTreeMap, future::Future};
 
@@ -249,7 +249,7 @@ pub(super) fn items<'de, T: Deserialize<'de>, D: serde::Deserializer<'de>>(
     Option::deserialize(from).map(|items| Some(items.unwrap_or_default()))
 }
 
-/// A resource's common attributes, with the collection's own on top.
+/// Builds a resource's view from the common attributes and the collection's `own` ones.
 pub(super) fn view(os: &Os, resource: &Resource, own: Value) -> Value {
     let subject = Subject::Resource(resource.key());
     let annotations = os.state.annotations(subject);

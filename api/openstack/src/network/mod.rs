@@ -63,7 +63,7 @@ const EXTENSIONS: [(&str, &str); 23] = [
     ("standard-attr-timestamp", "Objects have created_at and updated_at"),
     ("subnet-external-network", "The subnets of external networks are visible"),
 ];
-/// When this list last changed.
+/// Time of the last change to `EXTENSIONS`.
 const EXTENSIONS_UPDATED: &str = "2026-12-26T00:00:00Z";
 
 pub(super) fn routes() -> Router<Cloud> {

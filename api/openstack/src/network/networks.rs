@@ -133,7 +133,7 @@ fn external_view(os: &Os, resource: &Resource) -> Value {
     network_view(os, resource, Network::default(), &[external_subnet_id(resource.id).to_string()])
 }
 
-/// A project's network, for something that cannot be in an external network.
+/// Finds a project's network, for requests that do not allow an external network.
 pub(super) fn own_network<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Network)> {
     if os.resource::<ExternalNetwork>("Network", id).is_ok() {
         let why = "An external network holds only floating IPs. Use a network of the project and a router.";

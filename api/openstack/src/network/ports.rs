@@ -210,7 +210,7 @@ pub(super) fn interface_id(router: ResourceId, spec: &Router, subnet: ResourceId
     stored.unwrap_or_else(|| derived_id(router.0, &format!("interface in {subnet}")))
 }
 
-/// The interfaces that are at a gateway address.
+/// Views of the router interfaces that are at a subnet's gateway address.
 fn interface_views(os: &Os) -> impl Iterator<Item = Value> {
     os.resources::<Router>().flat_map(move |(router, spec)| {
         let subnets = os.state.connected_subnets(spec).into_iter();

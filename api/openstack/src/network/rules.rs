@@ -67,7 +67,7 @@ impl Body {
             "udp" => Some(17),
             "icmp" => Some(1),
             "icmpv6" | "ipv6-icmp" => Some(58),
-            // Neutron takes the number 0 for every protocol.
+            // In Neutron, protocol number 0 means any protocol.
             "0" | "ip" => return Ok(Protocol::Any),
             other => other.parse().ok(),
         };

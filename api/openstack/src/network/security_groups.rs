@@ -171,7 +171,7 @@ impl Collection for SecurityGroups {
             let message = format!("Security Group {} in use by {user}.", group.id);
             return Err(Fault::conflict(message).of_type("SecurityGroupInUse"));
         }
-        // As in Neutron, the rules that refer to the group go with it.
+        // As in Neutron, delete the rules that refer to the group too.
         for user in users.into_iter().filter(|user| user.id != group.id) {
             os.change(|os| without(os, user.id, |_, rule| rule.effect().from.group() == Some(group.id)))
                 .await?;

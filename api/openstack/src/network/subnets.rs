@@ -170,7 +170,7 @@ fn external_views(os: &Os) -> impl Iterator<Item = Value> {
     })
 }
 
-/// A project's subnet. That of an external network cannot be used or changed.
+/// Finds a project's subnet. An external network's subnet cannot be used or changed.
 pub(super) fn own_subnet<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Subnet)> {
     os.resource::<Subnet>("Subnet", id).map_err(|missing| match external_views(os).any(|it| it["id"] == id) {
         true => Fault::forbidden(

@@ -83,7 +83,7 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
             annotations,
         ),
         Source::Snapshot(id) => {
-            // An administrator sees the snapshots of all projects.
+            // Check the project too, because an administrator sees the snapshots of all projects.
             let found = snapshots::find(os, &id.to_string()).ok().filter(|(it, _)| it.project == os.project);
             let missing = || Fault::not_found("Snapshot", &id.to_string()).with_status(400);
             let (_, source) = found.ok_or_else(missing)?;
@@ -124,7 +124,7 @@ pub(crate) fn is_untouched(os: &Os, id: ResourceId) -> bool {
         .is_some_and(|status| status.contents == Contents::Untouched && status.reverting.is_none())
 }
 
-/// A volume with everything looked up.
+/// A volume to create, with all references resolved.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct VolumePlan {
     pub(crate) id: ResourceId,

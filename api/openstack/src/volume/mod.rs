@@ -37,7 +37,7 @@ const SOURCE_VOLUME: &str = "source_volid";
 const CLONE_IMAGE: &str = "clone_image";
 /// Attribute that is present from `os-reserve` until the attachment or `os-unreserve`.
 const RESERVED: &str = "reserved";
-/// Precedes each key of `volume_image_metadata`.
+/// Prefix of the attributes that store `volume_image_metadata`.
 const IMAGE_PREFIX: &str = "image:";
 
 pub(super) fn routes() -> Router<Cloud> {

@@ -99,7 +99,7 @@ async fn show(os: Os, Id(id): Id) -> Reply {
     ok(&json!({ "snapshot": view(&os, image, source) }))
 }
 
-/// The copy that becomes a snapshot of the volume.
+/// Plans the copy that becomes a snapshot of the volume.
 pub(crate) fn plan(os: &Os, id: ResourceId, annotations: AnnotationChange) -> Result<VolumeCopy> {
     let (resource, volume) = find_own(os, &id.to_string())?;
     let annotations = inherited(&os.state, Subject::Resource(resource.key()), annotations)

@@ -1,4 +1,4 @@
-//! Turns a caller's evidence into an identity.
+//! Resolves a caller's credential to an identity.
 
 use axum::http::{HeaderMap, header, request::Parts};
 use scp_model::{Actor, Timestamp};

@@ -74,7 +74,7 @@ impl Template {
             && self.slots.iter().all(|slot| sentence.contains(slot.suffix))
     }
 
-    /// The text may have a capital where the template begins with a small letter.
+    /// Strips the template's prefix from `text`, whose first letter may be capitalised.
     fn after_prefix<'a>(&self, text: &'a str) -> Option<&'a str> {
         text.strip_prefix(self.prefix).or_else(|| {
             let capital = self.prefix.chars().next()?.to_ascii_uppercase();

@@ -89,10 +89,10 @@ mod tests {
     use super::*;
     use crate::native::{Answers, Batch, Failure, Hello, read_frame, write_frame};
 
-    /// Which node was asked what, in order.
+    /// The requests that the nodes have received, in order.
     type Heard = Arc<Mutex<Vec<(NodeId, Ask)>>>;
 
-    /// What a node says when it is asked.
+    /// How a fake node responds to a request.
     #[derive(Clone, Copy)]
     enum Node {
         Says { leader: NodeId },
@@ -155,7 +155,7 @@ mod tests {
         let (first, second) = (write(), write());
         city.ask(first.clone()).await.expect("the other node answers");
         assert_eq!(*heard.lock().expect("nobody panics"), [(NodeId(1), first.clone()), (NodeId(2), first)]);
-        // The one that is said to lead is not there.
+        // The reported leader is unavailable.
         nodes(&heard);
         city.ask(second.clone()).await.expect("the other node answers");
         assert_eq!(nodes(&heard), [2]);

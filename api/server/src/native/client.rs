@@ -129,7 +129,7 @@ pub trait Asking: Sync {
     /// Sends a request, and waits for the response.
     fn ask(&self, ask: Ask) -> impl Future<Output = Result<Said, NativeError>> + Send;
 
-    /// The index at which the keypair was committed.
+    /// Creates a keypair, and returns the log index at which it was committed.
     fn create_keypair(&self, keypair: NewKeypair) -> impl Future<Output = Result<u64, NativeError>> + Send {
         let asked = self.ask(Ask::CreateKeypair { request: RequestId(Uuid::now_v7()), keypair });
         async { written(asked.await?) }

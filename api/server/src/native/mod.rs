@@ -103,9 +103,9 @@ struct Answers {
 pub enum Ask {
     /// A new keypair; answered by [`Said::Written`].
     CreateKeypair { request: RequestId, keypair: NewKeypair },
-    /// Answered by [`Said::Written`].
+    /// Deletes a keypair; answered by [`Said::Written`].
     DeleteKeypair { request: RequestId, id: KeypairId },
-    /// Answered by [`Said::Keypair`].
+    /// Reads a keypair; answered by [`Said::Keypair`].
     ShowKeypair { id: KeypairId },
 }
 
@@ -141,7 +141,7 @@ pub struct NewKeypair {
 /// A response of the binary API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Said {
-    /// Committed at this index, and applied at the node that answers.
+    /// The write is committed at this index, and applied on the responding node.
     Written {
         index: u64,
     },

@@ -278,7 +278,7 @@ impl<'a> Server<'a> {
         restart::vacate(&self.restart(), &self.host, client, &self.node).await
     }
 
-    /// Waits until only the `known` faults are left. Returns another one that lasts.
+    /// Waits until only the `known` faults are left. Returns a new fault if it persists.
     async fn new_fault(&self, known: &str) -> Result<Option<String>> {
         let (client, start) = (self.host.client().await?, Instant::now());
         until(&self.host, &self.node.name, "scpctl status", || async {
@@ -316,7 +316,7 @@ impl<'a> Server<'a> {
             _ => format!("the upgrade and its rollback have failed on {name}"),
         });
         error.why.extend(fault.into_iter().chain([status.message]).filter(|it| !it.is_empty()));
-        // The failure ends the drain only if the server is up by then.
+        // Wait for the server, because failing the operation ends the drain only if the server is up.
         error.why.extend(self.new_fault(known).await?.map(|it| format!("after the rollback, {it}")));
         Err(error
             .because("Debian's updates stay, and the servers before it stay upgraded")

@@ -1,4 +1,4 @@
-//! Admits the [workflows of a project](scp_workflow::project).
+//! Authorises and validates requests for the [workflows of a project](scp_workflow::project).
 
 use scp_model::{
     Name, Subject,

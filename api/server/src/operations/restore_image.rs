@@ -1,4 +1,4 @@
-//! The step that gives a lost image or archive its file again, under the same id.
+//! The step that restores the file of a lost image or archive, under the same id.
 //!
 //! The runner's node reports the replica as it does any other. The report needs no fence, because the state has the file's digest.
 

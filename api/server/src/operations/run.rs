@@ -1,4 +1,4 @@
-//! One attempt at an operation, as its steps see it.
+//! The context that an operation's steps use during one attempt.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -83,7 +83,7 @@ impl Runners {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if this node does not run the operation.
+    /// Returns an operation's in-memory status; `None` if this node does not run it.
     pub(crate) fn live(&self, id: OperationId) -> Option<Live> {
         self.tasks().get(&id).map(|live| live.borrow().clone())
     }

@@ -1,4 +1,4 @@
-//! Orders a database's upgrade or revert, and [follows](scp_workflow::upgrade) it.
+//! Starts a database's upgrade or revert, and [follows](scp_workflow::upgrade) it.
 
 use scp_model::{Command, command::StepDatabase, operation::Workflow};
 use serde_json::Value;

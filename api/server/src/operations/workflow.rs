@@ -54,7 +54,7 @@ pub fn open<T: DeserializeOwned>(
     })
 }
 
-/// A record without parameters, files and lock. The caller has checked the user's permission.
+/// Creates an operation's record without parameters, files or lock. The caller has checked the permission.
 pub fn new(call: &Call, kind: &str, subject: Subject, name: Name) -> Workflow {
     let project = call.state.project_of(subject);
     Workflow {
@@ -132,7 +132,7 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     Ok(request.run(&Runner::new(run, work)?).await?)
 }
 
-/// A request that its user may start.
+/// A workflow request that has passed the permission check.
 pub(crate) struct Admitted {
     pub(crate) work: Workflow,
     /// Expected size of the output of the workflow's jobs.
@@ -175,7 +175,7 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
     Ok(Admitted { work, output_bytes })
 }
 
-/// Also returns the size of the database's backups, as an estimate for its dump.
+/// Admits a request on a database. Also returns the size of its backups, as an estimate for its dump.
 pub(super) fn on_database(
     call: &Call,
     kind: &str,

@@ -79,7 +79,7 @@ pub(crate) struct Prober<'a> {
     cluster: &'a dyn Cluster,
     state: &'a State,
     recency: Recency,
-    /// Nodes that are not worth waiting for.
+    /// Unresponsive nodes, whose replies are not awaited.
     silent: BTreeSet<NodeId>,
     /// Nodes that are down and whose servers do not answer either.
     lost: BTreeSet<NodeId>,

@@ -34,7 +34,7 @@ pub(crate) fn all(state: &State, now: Timestamp) -> Vec<Service> {
     resources.chain(shares).filter_map(|it| resource(state, it.key(), now)).chain(vms).collect()
 }
 
-/// Returns `None` if the resource is not meant to answer requests.
+/// Plans a resource's probes. Returns `None` if it is not meant to answer requests.
 pub(crate) fn resource(state: &State, key: ResourceKey, now: Timestamp) -> Option<Service> {
     let resource = state.resources.get(&key).filter(|it| !it.is_trashed())?;
     match key.kind {
@@ -119,7 +119,7 @@ fn application_probes(
     ])
 }
 
-/// Plans probes of all routers, for as long as one that is behind could reach an instance of a former release.
+/// Plans probes of all routers, while an outdated router could still reach an instance of a former release.
 pub(crate) fn routers(state: &State, app: ResourceId) -> Option<Vec<Probe>> {
     let status = state.app(app).filter(|_| state.level >= Level::FOURTH)?.status;
     let live = status.live?;
@@ -155,7 +155,7 @@ fn database(state: &State, resource: &Resource, now: Timestamp) -> Option<Servic
     Some(Service { is_new, ..service(ServiceKind::Database, resource, probes) })
 }
 
-/// A share, or a volume that is exported over iSCSI.
+/// Plans the probes of a share, or of a volume that is exported over iSCSI.
 fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<Service> {
     let id = resource.id;
     let server = match state.is_share_in_use(id) {
@@ -177,7 +177,7 @@ fn head(state: &State, volume: ResourceId) -> Option<Probe> {
     Some((state.storage.volumes.get(&volume)?.head?.node, Target::Volume(volume)))
 }
 
-/// Returns `None` if the VM is stopped or paused on purpose.
+/// Plans a VM's probes. Returns `None` if it is stopped or paused on purpose.
 pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     if vm.spec.power == Power::Stopped || vm.control.is_paused || vm.is_deleting() {
         return None;

@@ -76,7 +76,7 @@ pub(crate) fn roots(pem: &str) -> Result<RootCertStore, String> {
 }
 
 async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
-    // Fails only if the provider is installed already.
+    // Ignore the error, which only means that a crypto provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut settings = LdapConnSettings::new().set_conn_timeout(TIMEOUT).set_starttls(true);
     if !ca.is_empty() {
@@ -225,13 +225,13 @@ impl Connection {
         Ok(self.people(&condition).await?.pop())
     }
 
-    /// Returns `None` if the account is disabled, expired or deleted.
+    /// Looks up an account again. Returns `None` if it is disabled, expired or deleted.
     pub(crate) async fn recheck(&mut self, subject: &str, now: Timestamp) -> Result<Option<Account>, String> {
         let Some(entry) = self.find_subject(subject).await? else { return Ok(None) };
         self.account(&entry, now).await
     }
 
-    /// Returns `None` if the account is disabled or expired.
+    /// Builds the account of an LDAP entry. Returns `None` if it is disabled or expired.
     pub(crate) async fn account(&mut self, entry: &Entry, now: Timestamp) -> Result<Option<Account>, String> {
         if entry.is_disabled(now) {
             return Ok(None);

@@ -139,7 +139,7 @@ impl Issuer {
         self.metadata[list].as_array().is_some_and(|all| all.iter().any(|it| it.as_str() == Some(item)))
     }
 
-    /// Where the browser logs in. Optional scopes are requested only if the provider lists them.
+    /// Builds the provider's login URL. Optional scopes are requested only if the provider lists them.
     pub(crate) fn login_url(
         &self,
         redirect_uri: &str,

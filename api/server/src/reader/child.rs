@@ -1,4 +1,4 @@
-//! The reader's own process.
+//! Entry point of the child process that reads tenants' files.
 
 use std::{
     fs::File,
@@ -14,7 +14,7 @@ use rustix::{
 
 use super::{Failure, Files, MEMORY_MIB_MAX, Order, READ_WITHIN};
 
-/// The argument that makes `scpd` a reader.
+/// The argument that starts `scpd` as the package reader.
 pub const COMMAND: &str = "package-read";
 /// User ID of the reader. It is below the ranges of sandboxes, and belongs to no account.
 const USER: u32 = 0x1fff_0000;

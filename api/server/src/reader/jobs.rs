@@ -1,4 +1,4 @@
-//! The work that parses a tenant's file.
+//! The reader's jobs, each of which parses a tenant's file.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 

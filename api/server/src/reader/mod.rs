@@ -86,7 +86,7 @@ pub(crate) struct Files {
 
 #[derive(Clone)]
 pub(crate) struct Reader {
-    /// If `None`, jobs run on a thread of this process, as in simulations.
+    /// Starts the child process. If `None`, jobs run on a thread of this process, as in simulations.
     pub(crate) program: Option<Program>,
     pub(crate) directory: PathBuf,
 }

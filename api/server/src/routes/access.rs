@@ -103,7 +103,7 @@ pub async fn check_login<'a>(
     conclude(server, state, user, login, address, first_factor).await
 }
 
-/// Returns `None` if no LDAP directory knows the person.
+/// Logs a person in through LDAP. Returns `None` if no directory knows the person.
 async fn through_directory(
     server: &Server,
     state: &Arc<scp_state::State>,

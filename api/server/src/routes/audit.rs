@@ -30,7 +30,7 @@ const NAMESAKES_MAX: usize = 1000;
 
 /// Selects audit entries.
 struct AuditFilter {
-    /// If empty, all projects match.
+    /// The projects to match; empty for all.
     projects: Vec<ProjectId>,
     user: Option<String>,
     object: Option<String>,

@@ -1,4 +1,4 @@
-//! The route that lists what administrators have registered through Keystone.
+//! The route that lists the entries that administrators have registered through Keystone.
 
 use scp_model::{
     Subject,

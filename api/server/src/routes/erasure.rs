@@ -44,7 +44,7 @@ pub(crate) async fn erase_project(mut call: Call, Path(project): Path<String>) -
     let id = call.find_project(&project)?.id;
     call.may(Action::GrantManage, Scope::Project(id))?;
     if call.identity.api_token().is_some() {
-        // A token that was made for deployments must not be able to end the project.
+        // Require a city role, so that a deployment token cannot erase its project.
         call.may(Action::ProjectManage, Scope::City)?;
     }
     if call.state.count_of(id, Kind::BackupSchedule) > 0 && call.state.two_person_rule(Some(id)).is_none() {

@@ -1,4 +1,4 @@
-//! The load of the last hour, day or week. Each node keeps its own records, so the asked node collects and merges them.
+//! The load of the last hour, day or week. Each node keeps its own records, so the responding node collects and merges them.
 
 use std::{collections::BTreeSet, time::Duration};
 

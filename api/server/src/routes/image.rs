@@ -153,7 +153,7 @@ async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1:
     })
 }
 
-/// Returns `None` if the data is in the request's body.
+/// Resolves the source to copy the image from; `None` if the data is in the request's body.
 fn source(call: &Call, about: &v1::ImageUpload) -> Result<Option<CopySource>, Problem> {
     let (project, origin) = (about.project.as_deref(), about.from.as_deref().map(pull::origin).transpose()?);
     Ok(match (&about.volume, &about.backup) {

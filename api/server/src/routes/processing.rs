@@ -116,7 +116,7 @@ fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
     partners.map(phrase).collect()
 }
 
-/// The backup targets that take the project.
+/// The backup targets that store the project's backups.
 fn targets<'a>(
     state: &'a State,
     project: &'a Project,

@@ -116,7 +116,7 @@ pub(crate) async fn callback(State(server): State<Server>, request: Request) -> 
     }
 }
 
-/// Returns the session's token.
+/// Completes an OpenID login, and returns the session's token.
 async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) -> Result<String, Problem> {
     let code = oidc::code_of(query, pending)
         .map_err(|why| Problem::new(Code::Forbidden, why).remedy("Open the console, and log in again."))?;

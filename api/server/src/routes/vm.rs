@@ -165,7 +165,7 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     Ok(CreateVm { id, spec, attachments: Some(VmAttachments { network, disk }), volumes })
 }
 
-/// Returns `None` if the disk is blank, or the request is invalid.
+/// Finds the image of the VM's boot disk; `None` if the disk is blank, or the request is invalid.
 fn base_image(
     state: &State,
     project: ProjectId,

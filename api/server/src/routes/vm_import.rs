@@ -137,7 +137,7 @@ struct Import {
 #[derive(Serialize, Deserialize)]
 struct CloneSource {
     snapshot: SnapshotVm,
-    /// In the order of the clone's volumes.
+    /// The source VM's volumes, in the order of the clone's.
     volumes: Vec<ResourceId>,
 }
 
@@ -272,7 +272,7 @@ pub(crate) async fn execute(run: &Run, work: &Workflow) -> Result<Value, Problem
     Ok(json!({ "notes": notes }))
 }
 
-/// Skips what an earlier attempt has done. Returns the notes for the user.
+/// Executes the import, skipping the steps that an earlier attempt completed. Returns the notes for the user.
 async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Problem> {
     if call.state.name_of(Subject::Vm(import.id)).is_none() {
         if let Some(source) = import.source {

@@ -49,7 +49,7 @@ fn encrypt(client_secret: &str, token: &str) -> Option<String> {
     Some(BASE64URL_NOPAD.encode(&[nonce.as_slice(), bytes.as_slice()].concat()))
 }
 
-/// Returns `None` if the client secret has changed.
+/// Decrypts a refresh token. Returns `None` if the client secret has changed.
 fn decrypt(client_secret: &str, text: &str) -> Option<String> {
     let mut bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
     let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;

@@ -64,7 +64,7 @@ struct Status {
 
 /// The part of an upload's body that one request carries.
 struct Part {
-    /// The position of its next byte in the upload.
+    /// Offset of this part's next byte in the upload.
     offset: u64,
     body: BodyDataStream,
     reply: oneshot::Sender<Response>,
@@ -169,7 +169,7 @@ pub(crate) async fn resumable(State(server): State<Server>, mut request: Request
 /// Passes the bytes of the current request to the route.
 struct Relay {
     status: watch::Sender<Status>,
-    /// `None` once the route needs no more bytes.
+    /// The channel to the route; `None` once the route needs no more bytes.
     output: Option<mpsc::Sender<Bytes>>,
     part: Option<Part>,
     idle: Duration,

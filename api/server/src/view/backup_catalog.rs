@@ -13,7 +13,7 @@ use scp_state::{
 
 use crate::v1;
 
-/// With `wanted`: the objects of that name with their restore points, also a VM's disks and the project itself.
+/// Lists services' backups. With `wanted`, lists the restore points of all objects of that name, including disks and the project.
 pub(crate) fn services(
     state: &State,
     project: ProjectId,

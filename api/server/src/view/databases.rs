@@ -73,7 +73,7 @@ fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
     causes
 }
 
-/// Replication lag and out-of-memory kills.
+/// Warns of replication lag and out-of-memory kills.
 fn warn_of_members(
     state: &State,
     resource: &Resource,

@@ -185,7 +185,7 @@ fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Volumes that wait because their reachable replicas have lost data.
+/// Warns of volumes that wait because their reachable replicas have lost data.
 fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
     let volumes = state.resources_of(Kind::Volume);
     let damaged = volumes.filter_map(|volume| Some((volume, state.data_loss(volume.id)?)));
@@ -210,7 +210,7 @@ fn data_loss(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Replicas with blocks that do not match their checksums.
+/// Warns of replicas with blocks that do not match their checksums.
 fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
     let damaged = state.resources_of(Kind::Volume).filter_map(|volume| {
         let status = state.storage.volumes.get(&volume.id)?;
@@ -232,7 +232,7 @@ fn damaged_blocks(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// A disk that was added for volumes.
+/// Adds the warnings about a disk that was added for volumes.
 fn added_disk(state: &State, node: NodeId, id: DiskId, disk: &Disk, seen: &Seen, out: &mut Warnings) {
     let (on, name) = (node_reference(state, node).name, &disk.seen.name);
     if let Some((why, since)) = disk.seen.fault.as_ref().zip(disk.faulty_since) {

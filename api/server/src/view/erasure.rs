@@ -143,7 +143,7 @@ fn remaining(kind: &str, name: impl ToString, place: String, until: impl Into<St
     }
 }
 
-/// The project itself, and the backup folders that it waits for.
+/// Lists the data still in the state: the project itself, and the backup folders that its erasure waits for.
 fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
     if record.removed_at.is_some() {
         return Vec::new();

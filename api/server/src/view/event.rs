@@ -47,7 +47,7 @@ fn actor(actor: Actor) -> v1::Actor {
     v1::Actor { kind: kind.to_owned(), id }
 }
 
-/// The subject by its present name, if it is still there.
+/// Describes the subject, by its current name if it still exists.
 fn subject_text(state: &State, subject: &Subject) -> String {
     let name = state.name_of(*subject).map_or_else(|| subject.id(), ToString::to_string);
     format!("{} {}", subject.kind().replace('_', " "), name)

@@ -79,7 +79,7 @@ pub(crate) fn resources(from: scp_model::Resources) -> v1::Resources {
     v1::Resources { vcpus, memory_mib, disk_mib }
 }
 
-/// A node by its present name; by its id when it is gone.
+/// A reference to a node, with its current name, or with its id if the node was removed.
 pub(crate) fn node_reference(state: &State, id: NodeId) -> v1::Reference {
     let name = state.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.profile.name.to_string());
     v1::Reference { id: id.to_string(), name }

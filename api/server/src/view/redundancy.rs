@@ -1,5 +1,5 @@
-//! How many usable replicas volumes and databases have. A missing replica is reported at once: until it is back, the city does
-//! not survive what it was asked to survive.
+//! How many usable replicas volumes and databases have. A missing replica is reported immediately, because
+//! until it is back the data tolerates fewer failures than configured.
 
 use scp_model::{
     NodeId,

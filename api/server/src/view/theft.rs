@@ -89,7 +89,7 @@ fn trust(state: &State) -> Vec<v1::ExposureStep> {
     steps
 }
 
-/// Secrets that the state has in the clear.
+/// The steps for the secrets that the state stores unencrypted.
 fn logins(state: &State) -> Vec<v1::ExposureStep> {
     let mut steps = vec![step(
         "password_hashes",

@@ -102,7 +102,7 @@ async fn an_export_that_is_too_large_for_the_server_ends_with_no_room_and_leaves
 #[tokio::test(start_paused = true)]
 async fn a_step_waits_as_long_as_its_user_has_requested() {
     let city = with_database().await;
-    // Nothing places the new database.
+    // No scheduler runs, so the new database is never placed.
     let push = json!({ "push": { "name": "shop", "databases": [{ "name": "shop", "engine": "mysql" }] } });
     let path = path_of(&city.post("member", "/v1/operations?wait_s=1000", push).await.expect(202));
     for (seconds, error) in [(950, Value::Null), (100, json!("timeout"))] {

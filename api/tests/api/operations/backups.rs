@@ -32,10 +32,10 @@ use scp_model::{
 use crate::city::{DEFAULT, TestCluster, name};
 
 const DISK: &[u8] = b"disk";
-/// What [`crate::apps::package`] uploads.
+/// The bytes that [`crate::apps::package`] uploads.
 const PACKAGE: &[u8] = b"code";
 
-/// A snapshot is its `settings.json`. It is stored among the cluster's images, so that a fork has it.
+/// A fake target. A snapshot is only its `settings.json`, stored among the cluster's images so that forks inherit it.
 #[derive(Clone)]
 pub struct FakeRestores(pub Arc<TestCluster>);
 struct FakeBackup(Bytes);
@@ -72,7 +72,7 @@ pub fn back_up(cluster: &TestCluster) {
     cluster.reset(state);
 }
 
-/// The same, and then a volume without replicas counts as lost.
+/// Like [`back_up`], and then makes a volume without replicas count as lost.
 pub fn back_up_and_lose(cluster: &TestCluster, volume: &str) {
     back_up(cluster);
     let mut state = cluster.snapshot();
@@ -91,7 +91,7 @@ pub fn back_up_and_lose(cluster: &TestCluster, volume: &str) {
     cluster.reset(state);
 }
 
-/// Starts the restore of a lost volume from a vault. No route does that, but the node that reads the vault.
+/// Starts the restore of a lost volume from a vault, as the node that reads the vault would. It has no route.
 pub fn start_vault_restore(cluster: &TestCluster, volume: &str) {
     let state = cluster.snapshot();
     let key = state.find_resource(Kind::Volume, Some(DEFAULT), volume).expect("it exists").key();

@@ -30,7 +30,7 @@ use crate::{
     cluster::Intercepted,
 };
 
-/// Longer than a runner takes to report what it waits for, so that a failed case shows that.
+/// Timeout for a proposal. It gives a runner time to report what it waits for, so that a failed case shows the cause.
 const SILENCE: Duration = Duration::from_secs(15);
 const STEPS_MAX: usize = 100;
 
@@ -53,7 +53,7 @@ struct Run {
     jobs: FakeJobs,
     proposals: mpsc::Receiver<Intercepted>,
     runners: JoinSet<()>,
-    /// Outlives the runners.
+    /// The fake scheduler's task, which outlives the runners.
     scheduler: JoinSet<()>,
     /// The number of proposals that [`Self::pass`] has applied.
     passed: usize,
@@ -88,7 +88,7 @@ impl Run {
         Operation::clone(self.cluster.snapshot().operations.all().next().expect("its record stays"))
     }
 
-    /// Applies the next proposals, and returns the one after them; none: the runners have fallen silent.
+    /// Applies `count` proposals, and returns the next one, or `None` if the runners propose nothing more.
     async fn pass(&mut self, count: usize) -> Option<Intercepted> {
         for _ in 0..count {
             let (proposal, reply) = timeout(SILENCE, self.proposals.recv()).await.ok()??;
@@ -197,7 +197,7 @@ impl Baseline {
             run.cluster.reset(city.cluster.snapshot());
             assert_eq!(run.changes_since(&self.before), self.complete, "after a repeated request");
         } else if is_published || matches!(kind, "city_recovery" | "vault_restore") {
-            // A lost object that has its data back keeps it.
+            // A lost object keeps its restored data even if the operation fails.
             left.remove(UNFINISHED);
             assert!(left.is_empty() || left == self.complete, "{left:?} is a part of {:?}", self.complete);
         } else {

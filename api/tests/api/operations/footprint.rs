@@ -13,10 +13,10 @@ use scp_state::State;
 use super::jobs::FakeJobs;
 use crate::city::TestCluster;
 
-/// An object that shows its user that its operation has not finished.
+/// The footprint line of an object that is visibly marked as unfinished.
 pub const UNFINISHED: &str = "marked as unfinished";
 
-/// How often each line was added. A negative number: it was removed.
+/// How often each line was added; negative if it was removed.
 pub type Changes = BTreeMap<String, i32>;
 
 pub fn footprint(cluster: &TestCluster, jobs: &FakeJobs) -> Vec<String> {

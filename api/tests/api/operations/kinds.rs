@@ -210,12 +210,12 @@ async fn servers(city: &City) -> Value {
 pub struct Request {
     pub kind: &'static str,
     target: String,
-    /// Null: it is a PUT without a body.
+    /// The JSON body; null for a PUT without a body.
     body: Value,
 }
 
 impl Request {
-    /// Also uploads the request's files.
+    /// Builds the request for a kind of operation, and uploads its files.
     pub async fn prepare(city: &City, kind: &'static str) -> Self {
         let kind = kind.strip_prefix("instant ").inspect(|_| city.cluster.allow_snapshots()).unwrap_or(kind);
         let backup = format!("nightly:{BACKUP}");

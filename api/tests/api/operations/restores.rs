@@ -1,4 +1,4 @@
-//! What restores and proofs create. `faults.rs` interrupts a restore.
+//! Tests of the objects that restores and test restores create. `faults.rs` tests interruptions.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -56,7 +56,7 @@ async fn with_shop() -> City {
     city
 }
 
-/// Returns the ended operation.
+/// Runs a restore to its end, and returns its operation.
 async fn restore(city: &City, user: &str, request: Value) -> Value {
     let started = city.post(user, RESTORE, request).await.expect(202);
     sleep(Duration::from_secs(8)).await;
@@ -109,7 +109,7 @@ async fn a_deleted_project_returns_with_all_settings_and_its_two_person_rule_or_
     let city = with_shop().await;
     city.put("member", "/v1/databases/ledger/protection", json!({ "protected": true })).await.ok();
     back_up(&city.cluster);
-    // The backup lacks the rule.
+    // Add the two-person rule after the backup, so that the backup lacks it.
     city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
     let (saved, request) = (settings(&city), json!({ "kind": "project", "name": "default" }));
     city.post("admin", RESTORE, request.clone()).await.problem("approval_needed");
@@ -168,7 +168,7 @@ async fn an_erasure_cancels_the_copy_of_its_project() {
     let city = add_services(City::risen().await, &FakeJobs::new(1)).await;
     back_up(&city.cluster);
     let has_copy = || city.cluster.snapshot().tenancy.projects.values().any(|it| it.name.as_str() == "copy");
-    // Nobody serves the fills.
+    // No task serves the volume fills, so the restore keeps waiting.
     let waiting =
         restore(&city, "admin", json!({ "kind": "project", "name": "default", "as": "copy" })).await;
     assert!(waiting["phase"] == "running" && has_copy(), "{waiting}");

@@ -40,7 +40,7 @@ impl TestCluster {
     }
 }
 
-/// Two servers with updates, of which the second is installing. Returns it, and the operation's path.
+/// Starts an upgrade of two servers. Returns the city, the server that is installing, and the operation's path.
 async fn installing() -> (City, NodeId, String) {
     let city = City::risen().await;
     let second = city.add_node("second");
@@ -66,7 +66,7 @@ async fn finish(city: &City, second: NodeId, path: &str, outcome: Status) -> (Va
     (city.get("admin", path).await.ok(), phases)
 }
 
-/// Whether the level could rise after so long, if all servers had the next release.
+/// Whether the format level could rise after `after_ms`, if all servers had the next release.
 fn may_rise(city: &City, after_ms: u64) -> bool {
     let mut state = city.cluster.snapshot();
     state.level = Level(0);

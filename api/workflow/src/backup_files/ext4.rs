@@ -150,7 +150,7 @@ fn parse_listing(printed: &[u8]) -> Option<Vec<(OsString, Inode)>> {
     Some(entries)
 }
 
-/// Also returns the inode's size.
+/// Parses the output of `stat`, and also returns the inode's size.
 fn parse_stat(text: &str) -> Option<(Stat, u64)> {
     let size = number(text, "Size:", 10)?;
     let (kind, size_bytes) = match field(text, "Type:")?.split(' ').next()? {

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{Error, Result, job::sandboxed::SOCKET, text::quoted};
 
-/// The argument that makes `scpd` this job.
+/// The argument that starts `scpd` as this job.
 pub const COMMAND: &str = "backup-files-job";
 /// Maximum path length, which is Linux's limit. It also stops endless descent into a directory cycle in a
 /// damaged file system.
@@ -40,7 +40,7 @@ pub struct Order {
     pub name: String,
     /// The disks, in the order in which the FUSE view has them.
     pub disks: Vec<Disk>,
-    /// If `None`, the disks' partitions are searched.
+    /// The shares to search. If `None`, the disks' partitions are searched instead.
     pub shares: Option<Shares>,
     pub partition: Option<u32>,
     pub path: String,

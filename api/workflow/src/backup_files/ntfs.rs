@@ -124,7 +124,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
     Some(Stat { file, obstacle })
 }
 
-/// Reads `Mon Feb  3 04:05:06 2020 UTC`. None before 1970.
+/// Parses a time such as `Mon Feb  3 04:05:06 2020 UTC`. Returns `None` for one before 1970.
 fn parse_time(text: &str) -> Option<Time> {
     let words: Vec<&str> = text.split_whitespace().collect();
     let [_, month, day, time, year, ..] = words[..] else { return None };

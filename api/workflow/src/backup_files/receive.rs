@@ -90,7 +90,7 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
         Ok(saved)
     }
 
-    /// `destination` is used only in messages.
+    /// Writes the received entries at `top`. `destination` is used only in messages.
     async fn unpack(&mut self, top: &Path, destination: &Path) -> Result<Saved> {
         let (mut saved, mut directories) = (Saved::default(), BTreeMap::<PathBuf, Option<Time>>::new());
         while let Some(entry) = self.next_entry().await? {
@@ -157,7 +157,7 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
         file.set_len(size_bytes).map_err(|error| Error::file(shown, &error))
     }
 
-    /// Returns `None` when the stream is complete.
+    /// Reads the next entry; `None` when the stream is complete.
     async fn next_entry(&mut self) -> Result<Option<SavedFile>> {
         match self.next().await?.record {
             FileRecord::Entry(entry) => Ok(Some(entry)),

@@ -1,4 +1,4 @@
-//! Runs stock programs in the view of the disks.
+//! Runs standard tools, such as debugfs, on the FUSE view of the disks.
 
 use std::{
     fs::File,

@@ -24,7 +24,7 @@ pub(super) trait FileSystem {
 #[derive(Clone)]
 pub(super) struct Inode {
     pub(super) number: u64,
-    /// Used only for NTFS, because ntfsls takes no inode number.
+    /// The inode's path. Used only for NTFS, because ntfsls takes no inode number.
     pub(super) path: String,
 }
 

@@ -28,7 +28,7 @@ pub(super) const REFUSED: io::ErrorKind = io::ErrorKind::InvalidInput;
 const DEFINITION_QUERY: &[u8] = b"\x03show create table ";
 /// The prefix of the query that reads a table's rows.
 const ROWS_QUERY: &[u8] = b"\x03SELECT /*!40001 SQL_NO_CACHE */ ";
-/// A row for each column: its [`Column::kind`], 1 if it is visible, and its name.
+/// Query that returns a row for each column: its [`Column::kind`], 1 if it is visible, and its name.
 const COLUMNS: &str = "
     SELECT CONCAT(CASE
             WHEN DATA_TYPE = 'float' OR COLUMN_TYPE LIKE 'double(%' THEN 'f'
@@ -85,7 +85,7 @@ impl Column {
 
 /// The part of a query that follows [`ROWS_QUERY`].
 struct RowsQuery<'a> {
-    /// Quoted names, `row_start` and `row_end`; from older clients `*`.
+    /// The selected columns: quoted names, `row_start` and `row_end`, or `*` from older clients.
     columns: Vec<&'a str>,
     /// The table's name, quoted.
     table: &'a str,
@@ -268,7 +268,7 @@ impl Session {
     }
 }
 
-/// `table` must already be quoted.
+/// Queries a table's columns. `table` must already be quoted.
 pub(super) async fn columns(server: &mut TcpStream, table: &str) -> io::Result<Vec<Column>> {
     let name = table.strip_prefix('`').and_then(|name| name.strip_suffix('`')).unwrap_or(table);
     let name = HEXUPPER.encode(name.replace("``", "`").as_bytes());
@@ -306,7 +306,7 @@ async fn read_values(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<Ve
     }
 }
 
-/// Each value is prefixed with its length, which takes one, three or four bytes.
+/// Returns a row's last value. Each value has a length prefix of one, three or four bytes.
 fn last_value(mut row: &[u8]) -> Option<&[u8]> {
     loop {
         let (length, rest) = match row {

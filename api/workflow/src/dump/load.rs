@@ -44,7 +44,7 @@ const COMMENTS_BYTES_MAX: u64 = 1 << 20;
 const MARKER: &str = "scp_import_incomplete";
 const MARIADB_TABLES: &str =
     "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()";
-/// The tables that belong to no extension.
+/// Query for the tables that belong to no extension.
 const POSTGRES_TABLES: &str = "SELECT relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$)'
     AND pg_class.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')";
@@ -208,7 +208,7 @@ impl Import<'_> {
         self.save(DONE).map(|()| Some(report)).map_err(io_failed)
     }
 
-    /// Also true if a restore has removed the tables of an interrupted import.
+    /// Whether the database has no tables, also after a restore has removed those of an interrupted import.
     fn has_no_tables(&self) -> Result<bool> {
         let (Login { name, database, .. }, tables) = (self.target.login, self.target.query(MARIADB_TABLES)?);
         let is_partial = tables.lines().any(|table| table == MARKER) && tables.lines().count() > 1;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::DatabaseLogin;
 use crate::{Error, Exit, Result, job::Context};
 
-/// How the client programs report that their session has ended, for example in a failover.
+/// Messages with which the client programs report a lost session, for example in a failover.
 const LOST_CONNECTION: [&str; 6] = [
     "connection to server was lost",
     "server closed the connection unexpectedly",
@@ -57,7 +57,7 @@ impl Login {
         }
     }
 
-    /// `shop`, or `database orders of shop`.
+    /// The database's name for messages: `shop`, or `database orders of shop`.
     pub fn title(&self) -> String {
         let Self { name, database, .. } = self;
         if self.is_database_stated { format!("database {database} of {name}") } else { name.clone() }

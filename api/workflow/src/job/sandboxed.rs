@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use super::{Checkpoint, Context, Input, Job, Outcome};
 use crate::{Exit, Result};
 
-/// The argument that makes `scpd` a job.
+/// The argument that starts `scpd` as a job process.
 pub const COMMAND: &str = "operation-job";
 /// The socket's name in the job's working directory.
 pub const SOCKET: &str = "runner";
@@ -30,7 +30,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Serialize, Deserialize)]
 pub enum Ask {
-    /// The reply is an [`Order`].
+    /// Requests the job's parameters. The reply is an [`Order`].
     Order,
     /// The runner sends the input from this offset on.
     Input(u64),

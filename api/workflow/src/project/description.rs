@@ -45,14 +45,14 @@ pub struct Description {
     pub not_exported: Vec<String>,
 }
 
-/// `secrets.json`, by the names of applications and VMs.
+/// The contents of `secrets.json`, keyed by the names of applications and VMs.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Secrets {
     pub app_variables: BTreeMap<String, BTreeMap<String, String>>,
     pub user_data_base64: BTreeMap<String, String>,
 }
 
-/// A file with data.
+/// A data file of the export.
 #[derive(Clone, Copy)]
 pub enum Item<'a> {
     Image(&'a v1::Image),
@@ -260,7 +260,7 @@ impl Description {
         ports
     }
 
-    /// False for a network that is bridged to a LAN of the exporting city.
+    /// Whether the network can be imported. One that is bridged to a LAN of the exporting city cannot.
     pub fn has_network(&self, network: &v1::Reference) -> bool {
         self.networks.iter().any(|it| it.name == network.name && it.spec.external_network.is_none())
     }

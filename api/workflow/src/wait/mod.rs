@@ -113,7 +113,7 @@ pub fn timeout(host: &dyn Host, what: &str) -> Error {
     if host.attempt().is_some() { error } else { error.because("the operation continues in the background") }
 }
 
-/// Shows each change of what a wait is missing, until it is dropped.
+/// Displays what a wait is waiting for, and each change to that, until it is dropped.
 pub struct Progress<'a> {
     host: &'a dyn Host,
     pub name: String,

@@ -33,7 +33,7 @@ enum Verdict {
     Hopeless(String),
 }
 
-/// The web instances of the live release that are not being taken away.
+/// The web instances of the live release that are not being removed.
 fn serving(it: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
     it.instances.iter().filter(|instance| {
         Some(instance.release) == it.release

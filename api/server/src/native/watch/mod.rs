@@ -81,7 +81,7 @@ enum Order {
     End { id: u32 },
 }
 
-/// Orders that are sent together.
+/// Watch requests that are sent in one frame.
 type Orders = Vec<Order>;
 
 /// A node's message on a watch stream. `E` is an event, or a reference to one.

@@ -1,4 +1,4 @@
-//! Changes saved settings into those of a returning object, a copy or a proof.
+//! Adapts saved settings for a restore in place, a restored copy or a test restore.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -72,7 +72,7 @@ struct Recovery<'a> {
     failed: BTreeMap<Subject, String>,
     /// The objects that this attempt has finished with. None is tried twice.
     done: BTreeSet<Subject>,
-    /// The time and the error of the last try.
+    /// The postponed objects, each with the time and the error of its last attempt.
     postponed: BTreeMap<Subject, (Instant, String)>,
 }
 

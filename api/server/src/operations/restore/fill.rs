@@ -1,4 +1,4 @@
-//! Finds a backup for each part of a restored object that lacks its data, checks the space, and fills them.
+//! Finds a backup for each part of a restored object that lacks its data, checks the space, and writes the data.
 
 use std::collections::BTreeMap;
 
@@ -117,7 +117,7 @@ impl Fills {
         self.0.is_empty()
     }
 
-    /// The earliest and the latest instant of the data.
+    /// The earliest and the latest point in time to which data is restored.
     pub fn instants(&self) -> Option<(Timestamp, Timestamp)> {
         let all = self.0.iter().filter_map(|fill| match fill.destination {
             Destination::Volume { .. } => Some(fill.source.entry.backup.at),

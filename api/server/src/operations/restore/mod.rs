@@ -1,4 +1,4 @@
-//! Restores from backup targets, and proofs of them.
+//! Restores from backup targets, and test restores (proofs).
 //!
 //! ```text
 //! load the settings ─▶ select, adapt ─▶ rehearse on a copy of the state ─▶ create as lost ─▶ fill ─▶ publish ─▶ verify
@@ -178,7 +178,7 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<Value, Pro
     }))
 }
 
-/// Returns the restored object.
+/// Executes the restore, and returns the restored object.
 async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     let (owner, is_proof) = (Subject::Project(request.project), request.purpose == Purpose::Proof);
     let state = &run.call.state;
@@ -225,7 +225,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         }
     }
     let data_bytes = loaded.data_bytes();
-    // Dropping this stops restic.
+    // Dropping the opened backups stops restic.
     drop(loaded);
     changed.extend(run.call.made(run.record())?.created.iter().copied());
     verify::all(run, request, changed, data_bytes).await?;

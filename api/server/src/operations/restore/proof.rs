@@ -1,4 +1,4 @@
-//! Starts the proofs that are due, and records the result of a proof.
+//! Starts the test restores (proofs) that are due, and records their results.
 
 use std::time::Duration;
 

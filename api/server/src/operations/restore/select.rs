@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{Purpose, Request, adapt::Adapter, fill::lacks_data, load::Loaded, note};
 use crate::{call::derived, operations::Run, v1::Problem};
 
-/// A guest sees this much of a volume's id as the disk's serial number.
+/// Length of the part of a volume's id that a guest sees as the disk's serial number.
 const SERIAL_BYTES: usize = 10;
 
 pub(super) struct Selection {

@@ -1,4 +1,4 @@
-//! Operations that fill one volume from outside a target: a new one from a schedule's folder, or a lost one from a vault's generation.
+//! Operations that restore a volume without a backup target: a new volume from a schedule's folder, or a lost one from a vault.
 
 use std::io;
 
@@ -39,7 +39,7 @@ use crate::{
 pub(crate) const SCHEDULE_RESTORE_KIND: &str = "volume_restore";
 const BLOCK_BYTES: u64 = 1 << 20;
 
-/// Returns a reference to the new volume.
+/// Restores a schedule's backup into a new volume, and returns a reference to that volume.
 pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     let reference: BackupReference = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
     let saved = backup::find(&run.call, reference).await?.backup;
@@ -125,7 +125,7 @@ async fn into_new_volume(
         client.create_resource::<v1::Volume>(&create).await.map_err(scp_workflow::Error::from)?;
         renew(run).await?;
     }
-    // A client chooses the id, and the creation of an equal volume that exists would count as a repeat.
+    // The client chooses the id, so creating a volume identical to an existing one would be mistaken for a retry.
     if !has_created(run, Unit::Replica(id).subject()) {
         return Err(Rejection::IdTaken { subject: Unit::Replica(id).subject() }.into());
     }

@@ -1,4 +1,4 @@
-//! Routes that start [restores and proofs](crate::operations::restore).
+//! Routes that start [restores and test restores](crate::operations::restore).
 
 use axum::http::StatusCode;
 use scp_model::{Name, ProjectId, Subject, backup_target::SavedKind, command::Access, operation::Work};
@@ -60,7 +60,7 @@ async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Ans
     )
 }
 
-/// Also returns the project of the backup.
+/// Authorises and validates a restore. Returns its parameters and the backup's project.
 fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Result<(Request, Subject), Problem> {
     let kind =
         SavedKind::from_word(&body.kind).filter(|it| *it != SavedKind::Project || purpose != Purpose::Proof);

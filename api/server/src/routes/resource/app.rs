@@ -1,4 +1,4 @@
-//! Applications: what is made of a request.
+//! Routes for applications: converts requests to specs.
 
 pub(super) mod access;
 pub(super) mod capacity;

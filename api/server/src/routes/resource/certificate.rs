@@ -1,4 +1,4 @@
-//! Certificates of host names: uploaded, or by ACME. No answer has a key.
+//! Routes for the certificates of host names, uploaded or issued by ACME. No response contains a key.
 
 mod formats;
 

@@ -258,7 +258,7 @@ impl Made for Database {
     async fn check_creation(&self, call: &Call) -> Result<(), Problem> {
         let Some(from) = self.from.as_ref().filter(|it| it.aside.is_none()) else { return Ok(()) };
         let request = CheckRestore { of: from.of, period: from.period, to: from.to };
-        // Without an answer, the new database's primary decides.
+        // If this check gets no reply, the new database's primary decides whether the restore is possible.
         let obstacle = call.cluster().call(call.cluster().node(), request, QUICK).await.ok().flatten();
         obstacle.map_or(Ok(()), |why| Err(Problem::invalid_field("at", why)))
     }

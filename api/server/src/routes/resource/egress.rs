@@ -1,4 +1,4 @@
-//! What a project's VMs may reach in the servers' networks.
+//! Routes for egress rules: the destinations in the servers' networks that a project's VMs may reach.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Why a volume, a database or an application is where it is.
+//! Explains the placement of a volume, a database or an application.
 
 use axum::extract::Path;
 use scp_model::{Kind, ResourceKey, explain::CopiesExplanation};

@@ -70,7 +70,7 @@ pub(super) fn protocol_text(protocol: Protocol) -> String {
     }
 }
 
-/// A rule as people write it.
+/// Converts a rule to its API form.
 pub(super) fn rule_shown(state: &State, rule: &Rule) -> v1::SecurityRule {
     let from = match rule.from {
         Source::Range(range) => range.to_string(),

@@ -1,4 +1,4 @@
-//! The answer to a request that has started reverts of volumes.
+//! Delays the response to a request until the volume reverts that it started are done.
 
 use std::time::Duration;
 

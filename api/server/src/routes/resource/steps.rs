@@ -1,4 +1,4 @@
-//! Requests that a route makes for its caller, as parts of its own work. The call continues with a state that shows their effect.
+//! Sub-requests that a route makes on behalf of its caller. Afterwards the call's state includes their effects.
 
 use axum::extract::Path;
 use scp_cluster::Consistency;

@@ -31,12 +31,12 @@ pub(super) struct Export {
     source: Source,
     files: Vec<(RepositoryFile, u64, Timestamp)>,
     to: Option<Timestamp>,
-    /// The arrival of the newest snapshot.
+    /// When the newest snapshot was received.
     pub(super) stored_at: Timestamp,
 }
 
 impl Export {
-    /// Returns `None` if one of the repositories had no snapshot by then.
+    /// Finds the files to export. Returns `None` if a repository had no snapshot by the requested time.
     pub(super) async fn find(
         call: &Call,
         city: &str,

@@ -1,4 +1,4 @@
-//! Images, volumes, shares and databases.
+//! Imports images, volumes, shares and databases.
 
 use scp_client::{
     client::Client,

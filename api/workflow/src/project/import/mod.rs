@@ -72,7 +72,7 @@ pub struct ProjectImport {
 pub struct Imported {
     /// What the import left out or changed.
     pub differences: Vec<String>,
-    /// The list is too long for an operation's result.
+    /// Whether `differences` was truncated to fit into an operation's result.
     pub is_truncated: bool,
 }
 
@@ -109,7 +109,7 @@ impl ProjectImport {
         Ok(import.notes.into_inner().unwrap_or_default())
     }
 
-    /// The files that the steps will read, after what earlier imports have completed.
+    /// The files that the steps will read, excluding those of objects that earlier imports completed.
     pub async fn needed_items(&self, host: &dyn Host) -> Result<Vec<Item<'_>>> {
         let (import, mut needed) = (Import::new(self, self, host).await?, Vec::new());
         for item in self.description.items() {

@@ -1,4 +1,4 @@
-//! Networks, subnets, routers, security groups and ports, with their addresses.
+//! Imports networks, subnets, routers, security groups and ports, with their addresses.
 
 use scp_client::v1::{self, Resource};
 

@@ -1,4 +1,4 @@
-//! VMs, applications, and the addresses and load balancers in front of them.
+//! Imports VMs, applications, and the addresses and load balancers in front of them.
 
 use scp_client::v1::{self, Resource};
 use scp_model::site::BALANCER_PORTS;
@@ -216,7 +216,7 @@ impl Import<'_> {
         self.finish(source.into(), &made.id).await
     }
 
-    /// Also gives the application a user in each of its databases.
+    /// Builds an application's settings, and creates a user for it in each of its databases.
     async fn app_settings(&self, source: &Resource<v1::App>) -> Result<v1::AppChange> {
         let (client, it) = (self.client, &source.spec);
         let item = if it.program.needs_build { Item::Built(source) } else { Item::Package(source) };

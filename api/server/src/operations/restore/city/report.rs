@@ -89,7 +89,7 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     }
 }
 
-/// Fails unless nothing is lost, and the restored services answer.
+/// Fails if an object is still lost, or a restored service does not answer.
 pub(super) async fn conclude(
     run: &mut Run,
     choice: &RecoveryChoice,
@@ -167,7 +167,7 @@ fn note_the_rest(run: &Run) {
     }
 }
 
-/// Returns `None` if the subject is not meant to be running.
+/// Plans the subject's probes. Returns `None` if it is not meant to be running.
 fn service(state: &State, subject: Subject, now: Timestamp) -> Option<(Subject, Service)> {
     let service = match subject {
         Subject::Vm(id) => plan::vm(state, state.compute.vms.get(&id)?, now),

@@ -1,4 +1,4 @@
-//! What is inside an application: its variables, its log, and tasks. All of it is for the project's members, not its readers.
+//! Routes for an application's variables, log and tasks. The project's members may use them, but not its readers.
 
 use axum::extract::{
     Path,

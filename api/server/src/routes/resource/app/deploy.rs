@@ -90,7 +90,7 @@ pub(crate) async fn deploy_package(
     application(&call, project, &body.name)
 }
 
-/// Returns the push with its package, if the city has capacity for it.
+/// Plans the push and its package. Fails if the city lacks the capacity.
 async fn plan(
     call: &Call,
     staged: &Staged,

@@ -297,7 +297,7 @@ impl Plan {
         let spec = Spec::Volume(Volume { image: Some(self.snapshot), ..volume });
         let begun =
             run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await;
-        // A task that has started since the snapshot causes a refusal. The files are unchanged if this attempt took it.
+        // A task started since the snapshot makes the revert fail. If this attempt took the snapshot, the files are unchanged.
         if taken.is_some() && begun.as_ref().is_err_and(|it| it.status < 500) {
             self.abandon(run, taken).await?;
         }

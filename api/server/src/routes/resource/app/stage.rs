@@ -1,4 +1,4 @@
-//! The upload of a raw archive, and its analysis. It waits for its deployment as an [encrypted file](files), behind its padded name.
+//! Uploads and analyses a raw archive. Until its deployment, an [encrypted file](files) holds its padded name and its data.
 
 use std::{
     fs::File,

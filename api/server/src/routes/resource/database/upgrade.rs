@@ -1,4 +1,4 @@
-//! The versions of a database: that of a new one, and major upgrades.
+//! Selects a new database's engine version, and handles major upgrades.
 
 use axum::{extract::Path, http::StatusCode};
 use scp_model::{

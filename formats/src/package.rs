@@ -234,7 +234,7 @@ impl Package {
         Ok(self)
     }
 
-    /// Lays one of the package's own files over another path.
+    /// Copies one of the package's files to another path in the package.
     pub(crate) fn copy_within(&mut self, source: &str, path: &str) -> Result<()> {
         let file = self.tree.file(source).cloned().ok_or_else(|| {
             Error::settings(format!(

@@ -50,7 +50,7 @@ impl Request {
     }
 }
 
-/// An archive that somebody else has sent.
+/// An archive that a client has uploaded.
 #[derive(Debug, Clone)]
 pub struct Upload {
     pub file: Arc<File>,
@@ -85,7 +85,7 @@ pub struct Prepared {
     /// Local configuration files and the dump, which are never deployed.
     pub(crate) local_files: Vec<PathBuf>,
     pub(crate) vars: BTreeMap<String, String>,
-    /// Set by [`Self::with_compose`].
+    /// The package's Compose project, set by [`Self::with_compose`].
     pub(crate) composition: Option<Composition>,
 }
 
@@ -187,7 +187,7 @@ pub fn prepare_upload(upload: &Upload, flags: Settings, workspace: Workspace) ->
     Ok(Prepared { default_name: archive_name(&upload.name), ..prepared })
 }
 
-/// `start` is where the package is on this computer.
+/// Reads and merges the package's configuration. `start` is the package's local path.
 fn configure(
     request: &Request,
     flags: Settings,
@@ -295,7 +295,7 @@ fn origins(sources: [(&Settings, Option<&String>); 3]) -> BTreeMap<String, Strin
 struct Source {
     name: String,
     text: String,
-    /// `None` if the file came with the package's files.
+    /// The file's local path; `None` if it came with the package's files.
     local: Option<PathBuf>,
 }
 
@@ -374,7 +374,7 @@ fn near(file: &Path, relative: &Path, subject: &str) -> Result<PathBuf> {
     Ok(target)
 }
 
-/// Only a manifest that the caller named may point outside its directory.
+/// Resolves a manifest's `path`. Only a manifest that the caller named may point outside its directory.
 fn manifest_target(request: &Request, manifest: &Path, path: &str) -> Result<PathBuf> {
     match request.manifest {
         Some(_) => Ok(manifest.with_file_name(".").join(path)),

@@ -38,7 +38,7 @@ const GUARD_FILES: [&str; 4] = [".htaccess", "index.html", "index.php", "web.con
 /// Directories of libraries, whose test keys and data files belong to their code.
 const LIBRARIES: [&str; 3] = ["vendor", "node_modules", "site-packages"];
 
-/// What is known of a release, and what its publisher decides.
+/// The facts about a release, and its publisher's choices, that determine which files are private.
 #[derive(Debug, Clone, Default)]
 pub struct Privacy {
     pub overlays: BTreeSet<String>,

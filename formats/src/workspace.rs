@@ -1,4 +1,4 @@
-//! What reading one package may use.
+//! The resources and limits for reading one package.
 
 use std::{
     fs::File,

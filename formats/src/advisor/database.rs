@@ -1,4 +1,4 @@
-//! Which database the application uses.
+//! Detects which database the application uses.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -166,7 +166,7 @@ impl Engines {
         }
     }
 
-    /// Also reads the SQL files of the package, and adds the database to the settings.
+    /// Determines the database from the evidence and the package's SQL files, and adds it to the settings.
     pub fn conclude(
         mut self,
         scope: &Scope<'_>,

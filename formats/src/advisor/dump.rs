@@ -1,4 +1,4 @@
-//! What a dump shows about an application. It is split like an import's, and only the start of each statement is examined.
+//! Analyses a dump. The SQL is split as for an import, and only the start of each statement is examined.
 
 use std::{
     collections::BTreeMap,

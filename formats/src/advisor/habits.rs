@@ -1,4 +1,4 @@
-//! What code expects of its server: mail, cron, writable directories, Windows and its own TLS.
+//! Detects the code's assumptions about its server: mail, cron, writable directories, Windows and its own TLS.
 
 use std::sync::LazyLock;
 

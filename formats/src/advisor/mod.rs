@@ -102,7 +102,7 @@ pub struct Input<'a> {
 /// The package, as all inspections see it.
 struct Scope<'a> {
     index: Index<'a>,
-    /// `None` for a language that has no runtime here.
+    /// The package's runtime; `None` if the platform has none for its language.
     runtime: Option<Runtime>,
     is_product: bool,
 }
@@ -174,7 +174,7 @@ pub fn analyse(input: &Input<'_>) -> Result<Analysis> {
     Ok(verdict::conclude(input, runtime, database, settings, findings))
 }
 
-/// Returns `None` for a file that does not run on the server.
+/// The syntax of a source file; `None` if the file does not run on the server.
 fn server_syntax(file: &str, runtime: Option<Runtime>) -> Option<Syntax> {
     let is_in = |directories: &[&str]| path::parent(file).split('/').any(|part| directories.contains(&part));
     let is_for_browsers = || {

@@ -1,4 +1,4 @@
-//! The files that carry out an analysis: `scp.toml` for PaaS, cloud-init for VMs, and a script with the commands.
+//! The files for the recommended migration: `scp.toml` for PaaS, cloud-init for VMs, and a script with the commands.
 
 mod guest;
 mod local_database;

@@ -91,7 +91,7 @@ impl Level {
 
 #[derive(Debug, Clone, Serialize)]
 pub struct DatabaseNeed {
-    /// `None` for an engine that is not managed here, or [an unknown one](Self::UNKNOWN).
+    /// The database engine; `None` if the platform does not manage it, or it is [unknown](Self::UNKNOWN).
     #[serde(serialize_with = "engine_word")]
     pub engine: Option<Engine>,
     pub product: &'static str,
@@ -109,7 +109,7 @@ fn engine_word<S: Serializer>(engine: &Option<Engine>, serializer: S) -> Result<
     engine.map(Engine::word).serialize(serializer)
 }
 
-/// An estimate for the whole city, with all replicas.
+/// The estimated capacity needed across the city, including all replicas.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Capacity {
     pub vcpus: u64,
@@ -184,11 +184,11 @@ pub struct Observation {
     pub message: String,
     /// Advice for the user, or empty if there is nothing to do.
     pub advice: String,
-    /// `None` if the finding is about the entire package.
+    /// The file with the evidence; `None` if the finding is about the entire package.
     pub file: Option<String>,
     /// Line number, starting at 1; `None` if the finding is about the entire file.
     pub line: Option<usize>,
-    /// How often it was found. `file` and `line` show the first place.
+    /// Number of occurrences. `file` and `line` locate the first.
     pub count: usize,
     /// The first migration path that the finding leaves possible.
     pub requires: MigrationPath,

@@ -1,4 +1,4 @@
-//! What a managed database withholds: rights over the server, its files, and code that runs inside it.
+//! Detects SQL that a managed database forbids: server-wide privileges, file access, and code run inside the server.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! A folder of packages, ranked.
+//! Analyses a folder of packages, and ranks them.
 
 use std::{
     fs,

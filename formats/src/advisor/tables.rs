@@ -100,7 +100,7 @@ pub(super) fn definitions(sql: &str) -> Vec<Table> {
 }
 
 impl Table {
-    /// The finding about its personal data, and the offset of the first such column.
+    /// The finding about the table's personal data, and the offset of the first such column.
     pub fn personal_data(&self) -> Option<(usize, Observation)> {
         let categories: Vec<_> = self.columns.iter().map(|it| personal::category(&it.name)).collect();
         let counts = |(column, category): &(&Column, &Option<&str>)| {
@@ -134,7 +134,7 @@ pub(super) fn password_position<'a>(mut columns: impl Iterator<Item = &'a str>) 
     columns.position(logins::is_password_name)
 }
 
-/// Tables that code creates, and the models of Django and SQLAlchemy.
+/// Inspects the tables that the code creates, and the models of Django and SQLAlchemy.
 pub(super) fn visit(source: &Source<'_>, findings: &mut Findings) {
     let mut tables = Vec::new();
     if source.syntax == Syntax::Python && source.file.contains("model") {

@@ -1,4 +1,4 @@
-//! From findings to the path, the effort, the risk and the capacity.
+//! Derives the migration path, effort, risk and capacity from the findings.
 
 use scp_model::{
     app::{DATABASE_MEMORY_MIB, Runtime},

@@ -1,4 +1,4 @@
-//! The version of its language that the code needs, compared with the runtimes'.
+//! Compares the language version that the code needs with the available runtimes.
 
 use std::sync::LazyLock;
 
@@ -129,7 +129,7 @@ fn php(scope: &Scope<'_>, found: &Versions, settings: &mut Settings, findings: &
         findings.note_unknown("Where to get a PHP that is old enough: the oldest runtime is 7.4.");
     }
     for construct in &found.constructs {
-        // One finding for all classes.
+        // Omit the class's name, so that all old-style constructors merge into one finding.
         let is_constructor = construct.description.contains("constructor of");
         let message = if is_constructor {
             "PHP 8 does not call a constructor that is named like its class"

@@ -1,4 +1,4 @@
-//! The keys that are not obeyed. A key that no table has is refused.
+//! Tables of the Compose keys that are not implemented. A key that is in none of them is refused.
 
 use self::Treatment::{Ignored, Refused, Warned};
 use super::{Map, Report};

@@ -20,7 +20,7 @@ const INTERNAL: [u16; 7] = [1080, 5555, 8025, 8123, 8983, 9200, 15672];
 pub struct Port {
     pub first: u16,
     pub last: u16,
-    /// The port or range on Docker's host. It and the address may be empty.
+    /// The port or range on Docker's host. This field and the address may be empty.
     pub published: String,
     pub address: String,
     pub protocol: String,

@@ -1,4 +1,4 @@
-//! Cloud Foundry's `manifest.yml`. What has no equivalent here gives a warning.
+//! Cloud Foundry's `manifest.yml`. A key without an equivalent here causes a warning.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -52,7 +52,7 @@ static VARIABLE: LazyLock<Regex> =
 
 #[derive(Debug, Clone, Default)]
 pub struct ManifestQuery {
-    /// Chooses one of several applications.
+    /// The application to select, if the manifest has several.
     pub name: Option<String>,
     /// The values of `((name))`.
     pub vars: BTreeMap<String, String>,

@@ -1,4 +1,4 @@
-//! What one source (flags, a file, or detection) says about an application.
+//! An application's settings from one source: flags, a file, or detection.
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr};
 
@@ -69,7 +69,7 @@ pub struct Instances {
 /// At least one of `name` and `engine` is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Database {
-    /// Without an engine, the database must exist.
+    /// The database's name. If no engine is set, the database must already exist.
     pub name: Option<Name>,
     /// The engine. If it is set, the database is created if it does not exist.
     pub engine: Option<Engine>,
@@ -82,16 +82,16 @@ pub struct Database {
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SharedDirectory {
-    /// Relative to the package, or absolute.
+    /// The directory's path: relative to the package, or absolute.
     pub path: String,
-    /// `None` for the application's own share.
+    /// The share that holds the directory; `None` for the application's own.
     pub share: Option<Name>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct CronJob {
     pub name: Name,
-    /// Five fields, or a word such as `@daily`. Only its shape is checked here.
+    /// The cron schedule: five fields, or a keyword such as `@daily`. Only its shape is checked here.
     pub schedule: String,
     pub command: String,
 }
@@ -250,7 +250,7 @@ impl fmt::Display for RuntimeChoice {
     }
 }
 
-/// An engine, or else the name of an existing database.
+/// Parses an engine's name, or else the name of an existing database.
 impl FromStr for Database {
     type Err = String;
 

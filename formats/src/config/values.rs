@@ -76,7 +76,7 @@ fn printable(text: &str) -> Checked<&str> {
     }
 }
 
-/// A path in the package; empty for its root.
+/// Validates a path in the package; the result is empty for its root.
 pub(super) fn relative(text: &str) -> Checked<String> {
     path::normalise(printable(text)?)
         .map_err(|fault| format!("{text:?} {fault}. Write a path relative to the package's root"))
@@ -88,7 +88,7 @@ pub(super) fn entry_path(text: &str) -> Checked<String> {
         .ok_or_else(|| format!("{text:?} is the whole package"))
 }
 
-/// A directory in the package, or an absolute one in the sandbox.
+/// Validates a directory: relative to the package, or absolute in the sandbox.
 pub(crate) fn directory(text: &str) -> Checked<String> {
     let Some(rest) = printable(text)?.strip_prefix('/') else { return entry_path(text) };
     let absolute = format!("/{}", relative(rest)?);
@@ -168,7 +168,7 @@ pub(super) fn route(text: &str) -> Checked<String> {
     Ok(host + &prefix(path)?)
 }
 
-/// `automatic`, `port`, `process`, or a URL path.
+/// Parses a health check: `automatic`, `port`, `process`, or a URL path.
 pub fn parse_health(text: &str) -> Result<HealthKind, String> {
     match &*text.trim().to_lowercase() {
         "automatic" | "auto" => Ok(HealthKind::Automatic),
@@ -193,7 +193,7 @@ pub(super) fn env_name(text: &str) -> Checked<String> {
     }
 }
 
-/// A command, or a variable's value.
+/// Validates a command, or a variable's value.
 pub(super) fn free_text(text: &str) -> Checked<String> {
     if text.contains('\0') {
         Err("the value contains a NUL character".to_owned())

@@ -79,7 +79,7 @@ impl<'de> Visitor<'de> for Counter<'_> {
         Ok(())
     }
 
-    /// A value with a tag.
+    /// Counts a tagged YAML value.
     fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<(), A::Error> {
         tagged.variant_seed(self)?.1.newtype_variant_seed(self)
     }

@@ -1,4 +1,4 @@
-//! Code that runs only if the server lacks something, or has it: the branches of a test for a feature or a version.
+//! Finds conditional code: the branches of a test for a server feature or a version.
 
 use std::{ops::Range, sync::LazyLock};
 

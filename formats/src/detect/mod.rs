@@ -80,7 +80,7 @@ pub enum Topic {
 }
 
 impl Detection {
-    /// The stated settings over the detected ones.
+    /// Merges the stated and the detected settings. Stated ones take precedence.
     pub fn settings_under(&self, stated: &Settings) -> Settings {
         stated.clone().over(self.settings.clone())
     }

@@ -1,4 +1,4 @@
-//! Node: a server, or only the tools that build another project's assets.
+//! Detects Node.js, and distinguishes a server from tools that only build another project's assets.
 
 use scp_model::app::Runtime;
 use serde_json::Value;

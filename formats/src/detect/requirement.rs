@@ -1,4 +1,4 @@
-//! The version of its language that a package states.
+//! Finds the language version that a package requires.
 
 use std::sync::LazyLock;
 
@@ -39,7 +39,7 @@ fn numbers(version: &str) -> Vec<u32> {
 }
 
 impl Requirement {
-    /// Whether any release of a series, such as `8.4` or `20`, meets it. A runtime always has its series' newest patches.
+    /// Whether any release of a series, such as `8.4` or `20`, meets the constraint. A runtime always has its series' newest patches.
     pub fn admits(&self, series: &str) -> bool {
         let series = numbers(series);
         let named = NUMBER.find_iter(&self.constraint).map(|it| numbers(it.as_str()));

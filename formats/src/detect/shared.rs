@@ -158,7 +158,7 @@ fn holds_uploads(index: &Index<'_>, directory: &str) -> bool {
     path::file_name(directory).to_lowercase().contains("upload") && index.below(directory).any(is_document)
 }
 
-/// Flask's `UPLOAD_FOLDER`, multer's `dest` and the like.
+/// Finds upload directories in settings such as Flask's `UPLOAD_FOLDER` and multer's `dest`.
 pub(super) fn upload_settings(index: &Index<'_>, extensions: &[&str]) -> Vec<Written> {
     let in_file = |file: &str| {
         let text = index.text(file);

@@ -20,7 +20,7 @@ fn from_file(bytes: &[u8]) -> Result<Vec<u8>, DumpError> {
     translate(file.path(), &options(MariaDb), &mut output).map(|_| output)
 }
 
-/// Each statement after a first one that is kept, with runs of blanks as one.
+/// Asserts each statement's translation, with whitespace collapsed. A fixed `CREATE` precedes each statement.
 fn assert_adapted(engine: Engine, cases: &[(&str, &str)]) {
     for (given, expected) in cases {
         let output = translated(&format!("CREATE x;\n{given}\n"), &options(engine)).unwrap();
@@ -109,7 +109,7 @@ fn each_container_gives_the_same_sql_and_is_refused_if_cut_anywhere() {
         }
     }
     assert_eq!(from_file(&through("gzip").repeat(2)).unwrap(), sql.repeat(2).as_bytes());
-    // Long enough for a surrogate pair across two blocks.
+    // The text is long enough that a surrogate pair spans two blocks.
     let long = format!("\u{feff}DO '{}';", "🌳".repeat(40_000));
     let utf16: Vec<u8> = long.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(from_file(&utf16).unwrap(), long.as_bytes()[3..]);

@@ -145,9 +145,9 @@ fn percent_decoded(name: &str) -> String {
 /// The stored files of one disk or CD.
 #[derive(Debug)]
 pub struct Medium {
-    /// The manifest may list each of these.
+    /// The medium's files, each of which the manifest may list.
     files: Vec<Member>,
-    /// The image is these ranges, one after another.
+    /// The byte ranges whose concatenation is the image.
     pub data: Vec<Member>,
     is_gzip: bool,
 }

@@ -1,4 +1,4 @@
-//! What a push asks of the API, decided without I/O. `scpctl app push` and `POST /v1/packages/{id}/deploy` both execute it.
+//! The plan of a push's API requests, made without I/O. `scpctl app push` and `POST /v1/packages/{id}/deploy` both execute it.
 //!
 //! ```text
 //!   Prepared + the existing application ─▶ Plan ─▶ Owner: databases, their users, shares ─▶ one AppChange ─▶ certificates
@@ -53,7 +53,7 @@ pub struct Plan {
     /// A line for each main setting of the application that changes.
     pub changes: Vec<String>,
     pub mode: Mode,
-    /// The requirement for [`Self::select_version`].
+    /// The language version that the package requires, for [`Self::select_version`].
     requirement: Option<Requirement>,
     is_version_stated: bool,
 }
@@ -232,7 +232,7 @@ pub enum CertificateSource {
 
 impl CertificateSource {
     pub fn of(host: &str, existing: Option<&v1::Certificate>, city: &v1::AppSettings) -> Self {
-        // An order that has failed is placed again.
+        // Order the certificate again if the last order has failed.
         if existing.is_some_and(|it| it.issued.is_some() || it.failure.is_none()) {
             Self::Existing
         } else if city.wildcard.is_some()

@@ -1,4 +1,4 @@
-//! Whether a push gives a persistent application.
+//! Decides whether a push creates a persistent application.
 
 use scp_client::v1;
 use scp_model::app::Runtime;

@@ -40,7 +40,7 @@ pub struct WantedDatabase {
     pub name: String,
     /// If an engine is given, the database is created if it does not exist.
     pub engine: Option<Engine>,
-    /// The database within it, which is created if necessary.
+    /// The logical database, which is created if necessary.
     pub schema: Option<String>,
     pub any_login: Option<bool>,
     pub scheme: Option<String>,
@@ -87,7 +87,7 @@ fn joined(start: &str, end: &str) -> String {
 }
 
 impl<'a> Owner<'a> {
-    /// `project` is that of a new application.
+    /// Creates the owner. `project` is used only if the application is new.
     pub fn new(
         name: &'a str,
         existing: Option<&'a Resource<v1::App>>,

@@ -1,4 +1,4 @@
-//! Which version of its language a push selects.
+//! Selects the language version for a push.
 //!
 //! A version that the user has stated wins. Otherwise the package's own statement selects the first version that meets it: the
 //! application's current one, the city's default, then the others from the newest on. Without a statement nothing changes.

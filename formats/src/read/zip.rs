@@ -1,4 +1,4 @@
-//! ZIP archives, which WARs and JARs are too.
+//! Reads ZIP archives, including WARs and JARs.
 
 use std::{
     cell::Cell,
@@ -75,7 +75,7 @@ pub(super) fn read(mut reader: impl Read + Seek, builder: &mut Builder) -> Resul
     }
 }
 
-/// Refuses what the directory already shows, before anything is unpacked.
+/// Refuses an archive for faults that its central directory reveals, before anything is unpacked.
 fn check_directory(archive: &mut ZipArchive<impl Read + Seek>, builder: &Builder) -> Result<()> {
     if let Some(name) = archive.name_for_index(builder.limits.entries) {
         builder.limits.check_entries(archive.len(), name)?;

@@ -1,4 +1,4 @@
-//! What the advisor finds, and what it does not.
+//! Tests of the advisor's findings, and of cases that must cause none.
 
 use std::{io::Read, path::Path};
 

@@ -24,7 +24,7 @@ db() { echo " $1: {image: '$2', environment: [POSTGRES_DB=desk, MYSQL_DATABASE=d
 rm -f options
 "#;
 
-/// Scripts between ` => `, each followed by a push. The file `options` has that push's options, as JSON.
+/// Runs the scripts separated by ` => `, each followed by a push. The file `options` has that push's options, as JSON.
 fn last_push(scripts: &str) -> String {
     let (scratch, mut app, mut shown) = (Scratch::new(""), None::<v1::App>, String::new());
     for script in scripts.split(" => ") {
@@ -179,7 +179,7 @@ fn an_upload_is_a_compose_file_or_an_archive_with_one() {
     );
 }
 
-/// In the form that `compose_cases.py` gives to Docker Compose's output.
+/// Summarises a service in the format to which `compose_cases.py` converts Docker Compose's output.
 fn summary(service: &compose::Service) -> Value {
     let mut ports = BTreeSet::new();
     for port in &service.ports {

@@ -4,7 +4,7 @@ use scp_package::ovf::descriptor;
 
 use crate::support::check;
 
-/// A row is a file of `ovf/`, followed by replacements: `NAME | OLD -> NEW`.
+/// Parses a row's descriptor. A row names a file in `ovf/`, followed by replacements: `NAME | OLD -> NEW`.
 fn outcome(row: &str) -> String {
     let mut parts = row.split(" | ");
     let path =

@@ -4,7 +4,7 @@ use scp_package::{detect, parse_toml};
 
 use crate::support::{Memory, check};
 
-/// The file `stated` holds settings, and is no part of the package.
+/// Runs detection on the files. The file `stated` holds settings, and is not part of the package.
 fn outcome(files: &str) -> String {
     let mut files = Memory::new(files);
     let stated =

@@ -1,4 +1,4 @@
-//! What a later push keeps of an earlier one.
+//! Tests of the settings that a later push retains from an earlier one.
 
 use scp_client::v1;
 use scp_package::{
@@ -25,7 +25,7 @@ pub fn pushed(plan: Plan, before: Option<&v1::App>) -> v1::App {
     serde_json::from_value(app).expect("it is an application")
 }
 
-/// Scripts between ` => `, each followed by a push of `p`. The files `flags`, `reset` and `named.toml` stand for that push's flags.
+/// Runs the scripts separated by ` => `, pushing `p` after each. The files `flags`, `reset` and `named.toml` hold its flags.
 fn last_push(scripts: &str) -> String {
     let (scratch, mut app, mut shown) = (Scratch::new(""), None, String::new());
     for script in scripts.split(" => ") {

@@ -1,4 +1,4 @@
-//! Packages as people make them: with `zip`, `tar` and Python, at test time.
+//! Tests with realistic packages, which are built at test time with `zip`, `tar` and Python.
 
 mod advisor;
 mod archives;

@@ -5,7 +5,7 @@ use scp_package::{Request, exposed_in_archive, prepare, push::Plan};
 
 use crate::support::{Scratch, check, listing, written};
 
-/// `dump.sql` beside the package is imported.
+/// Prepares a push of the script's package. A `dump.sql` beside the package is the dump to import.
 fn outcome(script: &str) -> String {
     let scratch = Scratch::new(script);
     let dump = Some(scratch.path("dump.sql")).filter(|dump| dump.exists());

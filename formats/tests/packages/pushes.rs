@@ -1,4 +1,4 @@
-//! What a push prepares, from the package to its settings.
+//! Tests of a push's preparation, from the package to its settings.
 
 use scp_package::{Request, Settings, prepare};
 

@@ -84,7 +84,7 @@ pub fn listing(archive: &[u8]) -> String {
 pub struct Memory(pub BTreeMap<String, String>);
 
 impl Memory {
-    /// From `name=content | name | directory/`.
+    /// Builds the files from a list such as `name=content | name | directory/`.
     pub fn new(files: &str) -> Self {
         let file = |file: &str| {
             let (name, content) = file.split_once('=').unwrap_or((file, ""));

@@ -1,4 +1,4 @@
-//! What the runtimes have, and the native software that is recognised by name.
+//! Tables of the software that the runtimes include, and of the native software that is recognised by name.
 
 /// The extensions in the Debian packages that make up the runtime `php`.
 pub(crate) const PHP_EXTENSIONS: &str = "apcu bcmath calendar core ctype curl date dom exif ffi fileinfo filter ftp gd gettext hash iconv \

@@ -7,13 +7,13 @@ mod support;
 use serde_json::json;
 use support::{
     Said, TestHome,
-    city::{City, PASSWORD},
+    city::{PASSWORD, ServedFakeCity},
 };
 
 /// A city with an image, and somebody who works in its project.
-fn as_ana() -> (TestHome, City) {
+fn as_ana() -> (TestHome, ServedFakeCity) {
     let place = TestHome::new();
-    let city = City::begin(&place);
+    let city = ServedFakeCity::begin(&place);
     place.write("disk.raw", "some disk");
     let file = place.path("disk.raw");
     place.over_socket(&format!("--project default image add {} --name debian --public", file.display())).ok();
@@ -21,7 +21,7 @@ fn as_ana() -> (TestHome, City) {
     (place, city)
 }
 
-fn log_in(place: &TestHome, city: &City, user: &str) -> Said {
+fn log_in(place: &TestHome, city: &ServedFakeCity, user: &str) -> Said {
     let (ca, password) = (place.write("ca.pem", &city.ca), place.write("password", PASSWORD));
     place.run(&format!(
         "login --node {} --user {user} --ca {} --password-file {}",
@@ -232,7 +232,7 @@ fn every_kind_of_failure_has_its_exit_code_and_its_remedy() {
 fn a_foreign_authority_is_not_trusted() {
     let (place, city) = as_ana();
     let other = TestHome::new();
-    let foreign = City::begin(&other);
+    let foreign = ServedFakeCity::begin(&other);
     let (ca, password) = (place.write("foreign.pem", &foreign.ca), place.write("password", PASSWORD));
     let words = format!(
         "login --context x --node {} --user ana --ca {} --password-file {}",
@@ -340,7 +340,7 @@ fn a_console_log_and_statistics_are_shown() {
 #[test]
 fn whoever_is_to_be_told_is_added_by_an_address_that_is_checked() {
     let place = TestHome::new();
-    let _city = City::begin(&place);
+    let _city = ServedFakeCity::begin(&place);
     let root = |words: &str| place.over_socket(words);
     let told = root("alert add ops@town.example").failed(2);
     assert!(told.err.contains("did you mean mailto:ops@town.example?"), "{told:#?}");

@@ -21,7 +21,7 @@ use rustix::{
 };
 use support::{
     TestHome,
-    city::{City, PASSWORD},
+    city::{PASSWORD, ServedFakeCity},
 };
 
 /// Generous: two loaded cores.
@@ -89,7 +89,7 @@ fn same(a: &Termios, b: &Termios) -> bool {
 
 fn with_vm() -> TestHome {
     let place = TestHome::new();
-    City::begin(&place);
+    ServedFakeCity::begin(&place);
     let file = place.write("disk.raw", "some disk");
     place.over_socket(&format!("--project default image add {} --name debian", file.display())).ok();
     place.over_socket("--project default vm create web --image debian --flavor small --wait").ok();
@@ -153,7 +153,7 @@ fn adding(place: &TestHome) -> Command {
 #[test]
 fn an_upload_has_a_bar_at_a_terminal() {
     let place = TestHome::new();
-    City::begin(&place);
+    ServedFakeCity::begin(&place);
     let terminal = Terminal::open();
     let before = terminal.settings();
     let mut child = terminal.start(adding(&place));
@@ -167,7 +167,7 @@ fn an_upload_has_a_bar_at_a_terminal() {
 #[test]
 fn an_upload_that_nobody_watches_is_told_in_plain_lines() {
     let place = TestHome::new();
-    City::begin(&place);
+    ServedFakeCity::begin(&place);
     let told = support::said(adding(&place).output().unwrap()).ok();
     let lines: Vec<_> = told.err.lines().collect();
     assert!(lines.len() == 2 && lines[0].ends_with("(9 MiB) as large."), "{told:#?}");
@@ -178,7 +178,7 @@ fn an_upload_that_nobody_watches_is_told_in_plain_lines() {
 #[test]
 fn a_typed_password_is_not_shown_and_the_terminal_is_given_back() {
     let place = TestHome::new();
-    let city = City::begin(&place);
+    let city = ServedFakeCity::begin(&place);
     let ca = place.write("ca.pem", &city.ca);
     let mut terminal = Terminal::open();
     let before = terminal.settings();
@@ -200,7 +200,7 @@ fn a_typed_password_is_not_shown_and_the_terminal_is_given_back() {
 #[test]
 fn a_password_broken_off_with_ctrl_c_gives_the_terminal_back() {
     let place = TestHome::new();
-    let city = City::begin(&place);
+    let city = ServedFakeCity::begin(&place);
     let ca = place.write("ca.pem", &city.ca);
     let mut terminal = Terminal::open();
     let before = terminal.settings();

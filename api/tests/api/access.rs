@@ -5,11 +5,11 @@ use proptest::prelude::*;
 use scp_api::cluster::Consensus;
 use serde_json::json;
 
-use crate::city::{City, PASSWORD};
+use crate::city::{FakeCity, PASSWORD};
 
 #[tokio::test]
 async fn a_password_gives_a_token_and_the_token_says_who_one_is() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let token = city.login("member", PASSWORD).await.ok();
     assert_eq!(token["token"].as_str().expect("text").len(), scp_api::server::TOKEN_CHARACTERS);
     let me = city.get("member", "/v1/whoami").await.ok();
@@ -22,7 +22,7 @@ async fn a_password_gives_a_token_and_the_token_says_who_one_is() {
 
 #[tokio::test]
 async fn a_wrong_password_and_an_unknown_user_are_answered_alike() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let wrong = city.login("member", "wrong horse").await.problem("login_failed");
     let unknown = city.login("nobody-at-all", "wrong horse").await.problem("login_failed");
     assert_eq!(wrong["detail"], unknown["detail"]);
@@ -33,7 +33,7 @@ async fn a_wrong_password_and_an_unknown_user_are_answered_alike() {
 
 #[tokio::test(start_paused = true)]
 async fn guessing_is_slowed_down_and_says_how_long() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     for _ in 0..6 {
         city.login("member", "wrong horse").await.problem("login_failed");
     }
@@ -46,7 +46,7 @@ async fn guessing_is_slowed_down_and_says_how_long() {
 
 #[tokio::test]
 async fn without_a_token_there_is_nothing_and_the_answer_says_how_to_get_one() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let none = city.ask(Method::GET, "/v1/vms").send().await;
     assert_eq!(none.headers["www-authenticate"], "Bearer");
     assert!(none.problem("unauthenticated")["remedy"].as_str().expect("a remedy").contains("login"));
@@ -61,7 +61,7 @@ async fn without_a_token_there_is_nothing_and_the_answer_says_how_to_get_one() {
 /// Flips each bit of a token in turn, then tries arbitrary texts.
 #[tokio::test]
 async fn a_token_altered_by_a_bit_is_refused() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let token = city.token("admin").to_owned();
     // Use the valid token first: its cached signature must not validate an altered one.
     city.get("admin", "/v1/whoami").await.ok();
@@ -90,7 +90,7 @@ proptest! {
     fn no_text_is_a_token_by_chance(text in "[A-Za-z0-9_.-]{163}") {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let status = runtime.block_on(async {
-            let city = City::new().await;
+            let city = FakeCity::new().await;
             city.ask(Method::GET, "/v1/whoami").header("authorization", &format!("Bearer {text}")).send().await.status
         });
         prop_assert_eq!(status, StatusCode::UNAUTHORIZED);
@@ -99,7 +99,7 @@ proptest! {
 
 #[tokio::test]
 async fn a_token_ends_when_it_said_it_would() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let body = json!({ "user": "member", "password": PASSWORD, "lifetime_s": 60 });
     let token = city.ask(Method::POST, "/v1/tokens").json(body).send().await.ok();
     let value = format!("Bearer {}", token["token"].as_str().expect("a token"));
@@ -112,7 +112,7 @@ async fn a_token_ends_when_it_said_it_would() {
 
 #[tokio::test]
 async fn a_revocation_ends_tokens_whatever_the_clock_of_their_node_said() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     // The signing node's clock is an hour ahead; the revoking node's clock is correct.
     city.cluster.advance_ms(3_600_000);
     let token = city.login("member", PASSWORD).await.ok();
@@ -132,7 +132,7 @@ async fn a_revocation_ends_tokens_whatever_the_clock_of_their_node_said() {
 
 #[tokio::test]
 async fn disabling_deleting_and_a_new_password_end_tokens_at_once() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.by("admin", Method::PATCH, "/v1/users/reader").json(json!({ "enabled": false })).send().await.ok();
     city.get("reader", "/v1/whoami").await.problem("token_refused");
     city.login("reader", PASSWORD).await.problem("login_failed");
@@ -147,7 +147,7 @@ async fn disabling_deleting_and_a_new_password_end_tokens_at_once() {
 
 #[tokio::test]
 async fn ones_own_password_needs_the_current_one() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let new = json!({ "password": "a wholly new sentence" });
     assert_eq!(
         city.put("member", "/v1/users/member/password", new.clone()).await.invalid(),
@@ -165,7 +165,7 @@ async fn ones_own_password_needs_the_current_one() {
 
 #[tokio::test]
 async fn removing_a_node_ends_the_tokens_that_it_signed() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let node = Consensus::node(&*city.cluster);
     city.cluster.state.lock().expect("no panic").nodes.remove(&node);
     city.get("admin", "/v1/whoami").await.problem("token_refused");
@@ -173,7 +173,7 @@ async fn removing_a_node_ends_the_tokens_that_it_signed() {
 
 #[tokio::test]
 async fn one_can_log_in_and_see_the_status_without_a_quorum() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.cluster.set_quorum(false);
     city.login("admin", PASSWORD).await.ok();
     city.get("admin", "/v1/vms").await.problem("no_quorum");
@@ -182,7 +182,7 @@ async fn one_can_log_in_and_see_the_status_without_a_quorum() {
 
 #[tokio::test]
 async fn the_last_admin_stays() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.delete("admin", "/v1/users/admin").await.problem("forbidden");
     let reply =
         city.by("admin", Method::PATCH, "/v1/users/admin").json(json!({ "enabled": false })).send().await;

@@ -16,33 +16,33 @@ use scp_model::{
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::{ask::Reply, city::City};
+use crate::{ask::Reply, city::FakeCity};
 
-pub async fn package(city: &City, user: &str) -> String {
+pub async fn package(city: &FakeCity, user: &str) -> String {
     let id = Uuid::new_v4().to_string();
     let upload = city.by(user, Method::PUT, &format!("/v1/packages/{id}?name=shop"));
     upload.header("content-length", "4").body("application/octet-stream", "code").send().await.ok();
     id
 }
 
-pub async fn push(city: &City, user: &str, name: &str, mut settings: Value) -> Reply {
+pub async fn push(city: &FakeCity, user: &str, name: &str, mut settings: Value) -> Reply {
     settings["package"] = package(city, user).await.into();
     settings["program"] = json!({ "runtime": "static" });
     city.post(user, "/v1/apps", json!({ "name": name, "settings": settings })).await
 }
 
-async fn patch(city: &City, user: &str, target: &str, body: Value) -> Reply {
+async fn patch(city: &FakeCity, user: &str, target: &str, body: Value) -> Reply {
     city.by(user, Method::PATCH, target).json(body).send().await
 }
 
-pub fn report(city: &City, report: Report) {
+pub fn report(city: &FakeCity, report: Report) {
     let (node, reports) = (city.cluster.node, vec![report]);
     let answer = city.cluster.apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }));
     answer.result.expect("a node may report");
 }
 
 /// Simulates the scheduler and a node, so that the only application's next release goes live.
-pub fn go_live(city: &City) {
+pub fn go_live(city: &FakeCity) {
     let runtimes = [(Runtime::Static, "1".into())].into();
     report(city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
     let status = || city.cluster.snapshot().apps.statuses.get_min().cloned().expect("an application");
@@ -58,8 +58,8 @@ pub fn go_live(city: &City) {
 }
 
 /// A city in which every secret contains `s3cret`.
-async fn city_with_secrets() -> City {
-    let city = City::risen().await;
+async fn city_with_secrets() -> FakeCity {
+    let city = FakeCity::risen().await;
     report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
     let database = json!({ "name": "ledger", "engine": "mysql", "members": 1, "password": "a long s3cret of the database" });
     let database = city.post("member", "/v1/databases", database).await.ok();
@@ -125,7 +125,7 @@ async fn no_answer_event_or_audit_entry_has_a_secret_except_the_variables_for_me
 
 #[tokio::test]
 async fn a_package_is_neither_an_image_nor_another_projects() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let id = package(&city, "member").await;
     city.get("reader", &format!("/v1/images/{id}")).await.problem("not_found");
     let digest = city.cluster.snapshot().compute.images.values().next().expect("the package").content.digest;
@@ -137,7 +137,7 @@ async fn a_package_is_neither_an_image_nor_another_projects() {
 
 #[tokio::test]
 async fn a_project_cannot_take_the_host_name_of_another() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let ours = push(&city, "member", "shop", json!({ "add_routes": ["shop.example.org"] })).await.ok();
     assert_eq!(ours["routes"], json!(["shop.example.org", "shop.apps.internal"]));
     let theirs = push(&city, "stranger", "shop", json!({})).await.ok();
@@ -169,7 +169,7 @@ async fn a_project_cannot_take_the_host_name_of_another() {
 
 #[tokio::test]
 async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let first = push(&city, "member", "shop", json!({ "env": { "A": "1" } })).await.ok();
     go_live(&city);
     let rollback = || patch(&city, "member", "/v1/apps/shop", json!({ "rollback": 0 }));
@@ -186,7 +186,7 @@ async fn a_rollback_returns_to_the_package_and_the_variables_that_were_live() {
 
 #[tokio::test]
 async fn an_application_and_a_load_balancer_cannot_have_one_id_and_so_one_log() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let id = push(&city, "member", "shop", json!({})).await.ok()["id"].clone();
     let balancer = json!({ "id": id, "name": "front", "protocol": "tcp", "settings": { "member_port": 80 } });
     assert_eq!(city.post("stranger", "/v1/load-balancers", balancer).await.invalid(), ["id"]);
@@ -200,7 +200,7 @@ async fn an_application_and_a_load_balancer_cannot_have_one_id_and_so_one_log() 
 
 #[tokio::test]
 async fn the_default_route_can_be_turned_off_and_its_name_stays_reserved() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let app = push(&city, "member", "shop", json!({ "default_route": false })).await.ok();
     assert_eq!((&app["routes"], &app["url"]), (&json!([]), &Value::Null));
     push(&city, "stranger", "shop", json!({})).await.ok();
@@ -235,7 +235,7 @@ async fn a_rollback_undoes_an_unbind_and_never_skips_to_older_code() {
 
 #[tokio::test]
 async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
     let mounts = json!([{ "path": "old scans", "share": "files", "directory": "" }]);
@@ -247,7 +247,7 @@ async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it(
 
 #[tokio::test]
 async fn services_are_validated_and_keep_their_limits_but_not_removed_variables() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
     push(&city, "member", "shop", json!({ "persistent_share": "files" })).await.ok();

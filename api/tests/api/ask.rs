@@ -10,7 +10,7 @@ use futures::StreamExt;
 use serde_json::Value;
 use tower::ServiceExt;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 /// A response with its complete body.
 pub struct Reply {
@@ -55,14 +55,14 @@ impl Reply {
 
 /// A request builder.
 pub struct Ask<'a> {
-    city: &'a City,
+    city: &'a FakeCity,
     builder: axum::http::request::Builder,
     body: Body,
     local: bool,
 }
 
 impl<'a> Ask<'a> {
-    pub fn new(city: &'a City, method: Method, target: &str) -> Self {
+    pub fn new(city: &'a FakeCity, method: Method, target: &str) -> Self {
         Self {
             city,
             builder: Request::builder().method(method).uri(target),

@@ -4,7 +4,7 @@ use axum::http::Method;
 use scp_api::server::Bundle;
 use serde_json::json;
 
-use crate::{ask::Reply, city::City};
+use crate::{ask::Reply, city::FakeCity};
 
 const BUNDLE: Bundle = Bundle {
     page: "<meta content=\"{{nonce}}\">",
@@ -12,8 +12,8 @@ const BUNDLE: Bundle = Bundle {
     files: &[("console-1.js", b"plain", b"packed")],
 };
 
-async fn city() -> City {
-    let city = City::risen().await;
+async fn city() -> FakeCity {
+    let city = FakeCity::risen().await;
     city.with_api(city.api.clone().with_console(BUNDLE))
 }
 

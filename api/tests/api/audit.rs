@@ -4,7 +4,7 @@ use axum::http::Method;
 use scp_api::v1::AuditList;
 use serde_json::json;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 const ALL: [&str; 8] = ["admin", "operator", "auditor", "manager", "member", "reader", "stranger", "nobody"];
 
@@ -20,8 +20,8 @@ const ENTRIES: &[(&str, &[&str])] = &[
     ("create user nobody", &["admin", "auditor", "nobody"]),
 ];
 
-async fn furnished() -> City {
-    let city = City::new().await;
+async fn furnished() -> FakeCity {
+    let city = FakeCity::new().await;
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": key })).await.ok();
     let vm = city.vm("web").await;
@@ -31,7 +31,7 @@ async fn furnished() -> City {
     city
 }
 
-async fn read(city: &City, user: &str, query: &str) -> AuditList {
+async fn read(city: &FakeCity, user: &str, query: &str) -> AuditList {
     let answer = city.get(user, &format!("/v1/audit?limit=1000{query}")).await.ok();
     serde_json::from_value(answer).expect("a list of entries")
 }
@@ -78,7 +78,7 @@ async fn a_list_says_who_asked_for_what_and_how_it_ended() {
 
 #[tokio::test]
 async fn a_snapshot_is_a_look_into_its_volume() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.post("member", "/v1/volumes", json!({ "name": "archive", "size_mib": 10 })).await.ok();
     let snapshot = format!("/v1/images/{}?name=today&volume=archive", uuid::Uuid::new_v4());
     city.by("admin", Method::PUT, &format!("{snapshot}&project=default")).send().await.ok();
@@ -89,7 +89,7 @@ async fn a_snapshot_is_a_look_into_its_volume() {
 
 #[tokio::test]
 async fn following_a_log_is_recorded_once_for_each_user_in_ten_minutes() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     crate::apps::push(&city, "member", "shop", json!({})).await.ok();
     let log = format!("/v1/apps/shop/log?since_us={}", (crate::cluster::BEGINNING + 600_000) * 1000);
     for (user, pause_ms) in [("member", 1000), ("member", 0), ("manager", 600_000), ("member", 0)] {

@@ -14,20 +14,20 @@ use tower::ServiceExt;
 
 use crate::{
     cities::{OTHER_CITY, change_treaty, partners},
-    city::{City, PASSWORD},
+    city::{FakeCity, PASSWORD},
     openstack::password,
 };
 
-async fn entries(city: &City, query: &str) -> Vec<AuditEntry> {
+async fn entries(city: &FakeCity, query: &str) -> Vec<AuditEntry> {
     let answer = city.get("auditor", &format!("/v1/audit?{query}")).await.ok();
     serde_json::from_value::<AuditList>(answer).expect("a list of entries").items
 }
 
-async fn last(city: &City) -> AuditEntry {
+async fn last(city: &FakeCity) -> AuditEntry {
     entries(city, "limit=1").await.remove(0)
 }
 
-async fn login_from(city: &City, address: &str, user: &str, password: &str) {
+async fn login_from(city: &FakeCity, address: &str, user: &str, password: &str) {
     let peer = ConnectInfo(SocketAddr::new(address.parse().expect("an address"), 4000));
     let request = Request::post("/v1/tokens").header("content-type", "application/json").extension(peer);
     let body = Body::from(json!({ "user": user, "password": password }).to_string());
@@ -36,7 +36,7 @@ async fn login_from(city: &City, address: &str, user: &str, password: &str) {
 
 #[tokio::test]
 async fn an_entry_says_what_changed() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     crate::apps::push(&city, "member", "shop", json!({ "env": { "A": "one", "B": "two" } })).await.ok();
     let (user, quota) = ("/v1/users/ghost", "/v1/projects/default/quota");
     for (method, target, body, what) in [
@@ -86,7 +86,7 @@ async fn an_access_that_is_refused_or_fails_does_not_read_done() {
 
 #[tokio::test]
 async fn logins_failed_logins_and_denials_have_their_user_and_address() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     for (user, password, who, why) in [
         ("member", PASSWORD, "member", None),
         ("member", "guess", "member", Some("the password is wrong")),
@@ -123,7 +123,7 @@ async fn logins_failed_logins_and_denials_have_their_user_and_address() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_failed_logins_is_bounded_counted_and_hides_no_login() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     for _ in 0..30 {
         login_from(&city, "192.0.2.7", "member", "guess").await;
     }
@@ -149,7 +149,7 @@ async fn a_flood_of_failed_logins_is_bounded_counted_and_hides_no_login() {
 
 #[tokio::test]
 async fn a_deleted_project_is_found_by_its_name_also_when_the_name_is_used_again() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let create = || city.post("admin", "/v1/projects", json!({ "name": "health", "department": "default" }));
     create().await.ok();
     city.put("admin", "/v1/users/member/grants/health", json!({ "role": "reader" })).await.ok();
@@ -166,7 +166,7 @@ async fn a_deleted_project_is_found_by_its_name_also_when_the_name_is_used_again
 
 #[tokio::test]
 async fn verifying_all_nodes_names_the_entries_that_none_of_them_has() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (second, start) = (city.add_node("n2"), city.cluster.snapshot().index);
     let lost = async |first: (u64, u64), other: (u64, u64)| {
         let gaps = [(city.cluster.node, vec![first]), (second, vec![other])];

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::{
-    city::{City, DEFAULT, name},
+    city::{DEFAULT, FakeCity, name},
     cluster::TestCluster,
 };
 
@@ -39,8 +39,8 @@ pub fn findings(
     Some(Ok(TargetFindings { location: test.location.clone(), identity, protection }))
 }
 
-async fn city() -> City {
-    let city = City::risen().await;
+async fn city() -> FakeCity {
+    let city = FakeCity::risen().await;
     city.put("admin", NAS, at("/mnt/nas")).await.problem("wrong_state");
     crate::disks::allow_exports(&city);
     city

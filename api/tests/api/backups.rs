@@ -5,11 +5,11 @@ use scp_api::cluster::SavedVolume;
 use scp_model::{Command, Digest, ProjectId, ResourceId, Timestamp, command::MarkNodeDown, node::Evidence};
 use serde_json::{Value, json};
 
-use crate::city::{City, DEFAULT, name};
+use crate::city::{DEFAULT, FakeCity, name};
 
 /// A single-node city with one volume, at a format level that supports volumes.
-async fn city() -> City {
-    let city = City::risen().await;
+async fn city() -> FakeCity {
+    let city = FakeCity::risen().await;
     city.post("manager", "/v1/volumes", json!({ "name": "archive", "size_mib": 10 })).await.ok();
     city
 }

@@ -3,11 +3,11 @@
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 #[tokio::test]
 async fn malformed_json_is_told_where_it_breaks() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     for body in ["", "{", "{\"name\":", "[1,2", "nul", "{\"name\":\"x\"} trailing", "\u{0}", "{'name':'x'}"] {
         let reply =
             city.by("admin", Method::POST, "/v1/departments").body("application/json", body).send().await;
@@ -26,7 +26,7 @@ async fn malformed_json_is_told_where_it_breaks() {
 
 #[tokio::test]
 async fn unknown_fields_and_wrong_types_name_the_field() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let post = async |target: &str, body: Value| city.post("admin", target, body).await.invalid();
     assert_eq!(post("/v1/departments", json!({ "name": "x", "nmae": "y" })).await, ["nmae"]);
     assert_eq!(post("/v1/departments", json!({ "name": 7 })).await, ["name"]);
@@ -42,7 +42,7 @@ async fn unknown_fields_and_wrong_types_name_the_field() {
 
 #[tokio::test]
 async fn absurd_numbers_are_refused_and_not_wrapped() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     for number in ["-1", "1e400", "1.5", "18446744073709551616", "\"7\"", "null"] {
         let body =
             format!(r#"{{"name":"x","resources":{{"vcpus":{number},"memory_mib":64,"disk_mib":64}}}}"#);
@@ -66,7 +66,7 @@ async fn absurd_numbers_are_refused_and_not_wrapped() {
 
 #[tokio::test]
 async fn names_with_control_characters_or_path_parts_are_refused() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let long = "a".repeat(64);
     let like_id = "00000000-0000-4000-8000-000000000000";
     let bad = [
@@ -110,7 +110,7 @@ async fn names_with_control_characters_or_path_parts_are_refused() {
 
 #[tokio::test]
 async fn everything_that_is_not_valid_is_told_at_once() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let body = json!({
         "id": "seven", "name": "a b", "flavor": "huge", "image": "windows", "keypairs": ["none", "neither"],
@@ -134,7 +134,7 @@ async fn everything_that_is_not_valid_is_told_at_once() {
 
 #[tokio::test]
 async fn user_data_and_keys_have_their_bounds() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let create = async |bytes: usize| {
         let data = data_encoding::BASE64.encode(&vec![b'x'; bytes]);
@@ -151,7 +151,7 @@ async fn user_data_and_keys_have_their_bounds() {
 
 #[tokio::test]
 async fn oversized_bodies_headers_and_paths_are_refused() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let body = format!("{{\"name\":\"{}\"}}", "x".repeat(2 << 20));
     city.by("admin", Method::POST, "/v1/departments")
         .body("application/json", body)
@@ -168,7 +168,7 @@ async fn oversized_bodies_headers_and_paths_are_refused() {
 
 #[tokio::test]
 async fn the_wrong_media_type_route_or_method_is_a_problem_too() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let body = "name=x";
     let form =
         city.by("admin", Method::POST, "/v1/departments").body("application/x-www-form-urlencoded", body);
@@ -183,7 +183,7 @@ async fn the_wrong_media_type_route_or_method_is_a_problem_too() {
 
 #[tokio::test]
 async fn odd_headers_are_refused_or_replaced() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let key = city.by("admin", Method::GET, "/v1/vms").header("idempotency-key", "seven");
     assert_eq!(key.send().await.invalid(), ["Idempotency-Key"]);
     let fresh = city.by("admin", Method::GET, "/v1/vms").header("x-scp-consistency", "fresh");
@@ -200,7 +200,7 @@ async fn odd_headers_are_refused_or_replaced() {
 
 #[tokio::test]
 async fn names_that_differ_by_case_alone_are_one() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("Web").await;
     let body = |name: &str| json!({ "name": name, "flavor": "small", "image": "debian" });
     let told = city.post("member", "/v1/vms", body("wEB")).await.problem("name_taken");
@@ -212,7 +212,7 @@ async fn names_that_differ_by_case_alone_are_one() {
 
 #[tokio::test]
 async fn a_size_with_which_no_vm_starts_is_refused_when_it_is_made() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let flavor = |vcpus: u64| json!({ "name": format!("f{vcpus}"), "resources": { "vcpus": vcpus, "memory_mib": 512, "disk_mib": 1024 } });
     city.post("admin", "/v1/flavors", flavor(255)).await.ok();
     let told = city.post("admin", "/v1/flavors", flavor(256)).await.problem("invalid");
@@ -221,7 +221,7 @@ async fn a_size_with_which_no_vm_starts_is_refused_when_it_is_made() {
 
 #[tokio::test]
 async fn a_quota_that_does_not_suffice_names_the_command_that_raises_it() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let request = city.by("admin", Method::PUT, "/v1/projects/default/quota");
     request.json(json!({ "vms": 0 })).send().await.ok();
@@ -233,7 +233,7 @@ async fn a_quota_that_does_not_suffice_names_the_command_that_raises_it() {
 
 #[tokio::test]
 async fn an_image_in_use_says_by_which_vms() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     let told = city.delete("member", "/v1/images/debian").await.problem("in_use");
     assert!(told["detail"].as_str().expect("a detail").contains("image debian"), "{told}");

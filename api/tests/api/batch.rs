@@ -17,7 +17,7 @@ use scp_api::{client::Client, server::listen, v1::KeypairCreate};
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 const KEY: &str = "7e57ab1e-0000-4000-8000-000000000002";
 const PUBLIC: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
@@ -27,7 +27,7 @@ fn create(name: &str) -> Value {
 }
 
 /// Sends a batch, and returns each change's result, in request order.
-async fn answers(city: &City, user: &str, changes: Value) -> Vec<Value> {
+async fn answers(city: &FakeCity, user: &str, changes: Value) -> Vec<Value> {
     let reply = city.post(user, "/v1/batch", json!({ "changes": changes })).await;
     assert!(reply.status.is_success(), "{:?}", reply.bytes);
     assert_eq!(reply.headers["content-type"], "application/x-ndjson");
@@ -40,7 +40,7 @@ async fn answers(city: &City, user: &str, changes: Value) -> Vec<Value> {
 
 #[tokio::test]
 async fn each_change_is_answered_as_if_it_had_come_alone() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let mut repeated = create("twice");
     repeated["idempotency_key"] = json!(KEY);
     let alone = city.by("member", Method::POST, "/v1/keypairs").header("idempotency-key", KEY);
@@ -74,7 +74,7 @@ async fn each_change_is_answered_as_if_it_had_come_alone() {
 
 #[tokio::test]
 async fn what_makes_no_batch_changes_nothing() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let invalid = async |changes: Value| {
         city.post("member", "/v1/batch", json!({ "changes": changes })).await.invalid()
     };
@@ -106,7 +106,7 @@ async fn cut(cut_at: usize, batches: Arc<AtomicUsize>, request: Request, next: N
 }
 
 /// Serves the API on a new socket, [truncating](cut) one response and counting batches.
-fn serve(city: &City, batches: &Arc<AtomicUsize>, cut_at: usize) -> (tempfile::TempDir, Client) {
+fn serve(city: &FakeCity, batches: &Arc<AtomicUsize>, cut_at: usize) -> (tempfile::TempDir, Client) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("api.sock");
     let listener = UnixListener::bind(&path).expect("a socket");
@@ -120,7 +120,7 @@ fn serve(city: &City, batches: &Arc<AtomicUsize>, cut_at: usize) -> (tempfile::T
 #[tokio::test]
 async fn many_callers_share_requests_and_each_is_served_once_though_an_answer_is_cut() {
     const CALLERS: usize = 300;
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.put("admin", "/v1/projects/default/quota", json!({ "keypairs": CALLERS })).await.ok();
     let batches = Arc::new(AtomicUsize::new(0));
     let (_dir, client) = serve(&city, &batches, 1000);

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use crate::{
     ask::Reply,
-    city::{City, Fault, name},
+    city::{FakeCity, Fault, name},
 };
 
 pub const TREATY: ResourceId = ResourceId::from_u128(0x7e);
@@ -25,8 +25,8 @@ pub const OTHER_CITY: &str = "braga";
 const TREATY_LASTS_MS: u64 = 3_600_000;
 
 /// Two cities whose treaty allows the first every kind of query. The second has the public image `atlas`.
-pub async fn partners() -> (City, City) {
-    let (asking, asked) = (City::risen().await, City::risen().await);
+pub async fn partners() -> (FakeCity, FakeCity) {
+    let (asking, asked) = (FakeCity::risen().await, FakeCity::risen().await);
     for city in [&asking, &asked] {
         let spec = Spec::Treaty(Treaty {
             city: CityId::from_u128(2),
@@ -53,7 +53,7 @@ pub async fn partners() -> (City, City) {
     (asking, asked)
 }
 
-pub fn change_treaty(city: &City, change: impl FnOnce(&mut Treaty)) {
+pub fn change_treaty(city: &FakeCity, change: impl FnOnce(&mut Treaty)) {
     let state = city.cluster.snapshot();
     let basis = state.resources[&ResourceKey { kind: Kind::Treaty, id: TREATY }].generation;
     let mut treaty = state.spec_of::<Treaty>(TREATY).expect("there is one").clone();
@@ -62,16 +62,16 @@ pub fn change_treaty(city: &City, change: impl FnOnce(&mut Treaty)) {
     city.cluster.must(Command::ChangeResource(Box::new(change)));
 }
 
-async fn ask(city: &City, target: &str) -> Reply {
+async fn ask(city: &FakeCity, target: &str) -> Reply {
     city.by("operator", Method::GET, target).header(v1::CITY, OTHER_CITY).send().await
 }
 
-async fn pull(city: &City) -> Reply {
+async fn pull(city: &FakeCity) -> Reply {
     let target = format!("/v1/images/{}?name=copy&from={OTHER_CITY}:atlas", Uuid::new_v4());
     city.by("member", Method::PUT, &target).send().await
 }
 
-async fn last_entries(city: &City, limit: usize) -> Vec<String> {
+async fn last_entries(city: &FakeCity, limit: usize) -> Vec<String> {
     let list: v1::AuditList =
         serde_json::from_value(city.get("auditor", &format!("/v1/audit?limit={limit}")).await.ok())
             .expect("a list");

@@ -50,14 +50,14 @@ pub fn profile(text: &str) -> NodeProfile {
 }
 
 /// A city with its API, and a user and a token for each role.
-pub struct City {
+pub struct FakeCity {
     pub cluster: Arc<TestCluster>,
     pub api: Api,
     pub router: Router,
     tokens: BTreeMap<&'static str, String>,
 }
 
-impl City {
+impl FakeCity {
     /// A new city whose format level has been raised by [`Self::rise`].
     pub async fn risen() -> Self {
         Self::new().await.rise()
@@ -153,7 +153,7 @@ impl City {
     }
 }
 
-impl City {
+impl FakeCity {
     /// Joins another node, with a new join token.
     pub fn add_node(&self, text: &str) -> NodeId {
         let key = PublicKey(SigningKey::from_bytes(&[text.len() as u8 + 100; 32]).verifying_key().to_bytes());

@@ -5,13 +5,13 @@ use scp_model::{Actor, Command, command::EvacuateVm};
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ana@city";
 
 #[tokio::test]
 async fn a_node_with_the_only_copy_of_an_image_is_not_to_be_drained() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     city.add_node("second");
     let problem = city.delete("operator", "/v1/nodes/n1").await.problem("in_use");
@@ -28,7 +28,7 @@ async fn a_node_with_the_only_copy_of_an_image_is_not_to_be_drained() {
 
 #[tokio::test]
 async fn a_drained_node_is_not_empty_while_a_guest_shuts_down() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     city.place(&vm);
     city.by("operator", Method::POST, "/v1/nodes/n1/drain").send().await.ok();
@@ -41,7 +41,7 @@ async fn a_drained_node_is_not_empty_while_a_guest_shuts_down() {
 
 #[tokio::test]
 async fn nodes_are_cordoned_drained_and_uncordoned() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let list = city.get("operator", "/v1/nodes").await.ok();
     assert_eq!((&list["items"][0]["name"], &list["items"][0]["phase"]), (&json!("n1"), &json!("up")));
     assert_eq!(list["items"][0]["role"], "leader");
@@ -60,7 +60,7 @@ async fn nodes_are_cordoned_drained_and_uncordoned() {
 
 #[tokio::test]
 async fn a_node_in_use_is_not_removed() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     city.place(&vm);
     city.add_node("second");
@@ -71,7 +71,7 @@ async fn a_node_in_use_is_not_removed() {
 
 #[tokio::test]
 async fn a_join_token_tells_its_secret_once() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let made = city.post("operator", "/v1/join-tokens", json!({ "lifetime_s": 600 })).await.ok();
     let text = made["token"].as_str().expect("a token");
     assert!(text.starts_with("SCP-"));
@@ -86,7 +86,7 @@ async fn a_join_token_tells_its_secret_once() {
 
 #[tokio::test]
 async fn keypairs_come_and_go() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let made = city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": KEY })).await.ok();
     assert_eq!(made["fingerprint"], "SHA256:+DiY3wvvV6TuJJhbpZisF/zLDA0zPMSvHdkr4UvCOqU");
     assert_eq!(made["project"]["name"], "default", "the member's only project");
@@ -98,7 +98,7 @@ async fn keypairs_come_and_go() {
 
 #[tokio::test]
 async fn flavors_come_and_go() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let size = json!({ "vcpus": 2, "memory_mib": 1024, "disk_mib": 4096 });
     let made =
         city.post("operator", "/v1/flavors", json!({ "name": "medium", "resources": size })).await.ok();
@@ -110,7 +110,7 @@ async fn flavors_come_and_go() {
 
 #[tokio::test]
 async fn a_flavor_says_whether_its_vms_can_run_virtual_machines() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let size = json!({ "vcpus": 2, "memory_mib": 2048, "disk_mib": 4096 });
     let body = json!({ "name": "nests", "resources": size, "nested_virtualisation": true });
     city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
@@ -121,7 +121,7 @@ async fn a_flavor_says_whether_its_vms_can_run_virtual_machines() {
 
 #[tokio::test]
 async fn an_image_is_uploaded_shown_and_deleted() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let id = city.image("debian").await;
     let image = city.get("reader", "/v1/images/debian").await.ok();
     assert_eq!(
@@ -137,7 +137,7 @@ async fn an_image_is_uploaded_shown_and_deleted() {
 
 #[tokio::test]
 async fn an_image_that_lies_breaks_off_or_has_no_length_is_refused() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let upload = |length: Option<&'static str>, body: &'static str| {
         let target = format!("/v1/images/{}?name=x{}", Uuid::new_v4(), body.len());
         let mut ask = city.by("member", Method::PUT, &target).body("application/octet-stream", body);
@@ -160,7 +160,7 @@ async fn an_image_that_lies_breaks_off_or_has_no_length_is_refused() {
 
 #[tokio::test]
 async fn an_upload_that_cannot_succeed_takes_no_bytes() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let target = format!("/v1/images/{}?name=debian", Uuid::new_v4());
     let again =
@@ -176,7 +176,7 @@ async fn an_upload_that_cannot_succeed_takes_no_bytes() {
 
 #[tokio::test]
 async fn a_vm_is_created_stopped_started_rebooted_and_deleted() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": KEY })).await.ok();
     let body = json!({
@@ -210,7 +210,7 @@ async fn a_vm_is_created_stopped_started_rebooted_and_deleted() {
 
 #[tokio::test]
 async fn a_vm_gets_another_name_and_another_size() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     for (name, vcpus, memory_mib) in [("medium", 2, 1024), ("huge", 1, 90_000)] {
         let size = json!({ "vcpus": vcpus, "memory_mib": memory_mib, "disk_mib": 1 });
         city.post("operator", "/v1/flavors", json!({ "name": name, "resources": size })).await.ok();
@@ -250,7 +250,7 @@ async fn a_vm_gets_another_name_and_another_size() {
 
 #[tokio::test]
 async fn what_a_vm_does_can_be_asked() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     let explained = city.get("reader", "/v1/vms/web/explain").await.ok();
     assert_eq!((&explained["vm"], &explained["nodes"][0]["obstacle"]), (&json!(vm), &json!("anti_affinity")));

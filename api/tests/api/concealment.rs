@@ -4,11 +4,11 @@ use axum::http::Method;
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 #[tokio::test]
 async fn a_taken_id_does_not_reveal_its_name_to_another_project() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let volume = city.post("member", "/v1/volumes", json!({ "name": "secret", "size_mib": 1 })).await.ok();
     let again = json!({ "id": volume["id"], "name": "mine", "size_mib": 1 });
     let problem = city.post("stranger", "/v1/volumes", again.clone()).await.problem("id_taken").to_string();
@@ -24,7 +24,7 @@ async fn a_taken_id_does_not_reveal_its_name_to_another_project() {
 
 #[tokio::test]
 async fn what_uses_a_shared_resource_is_named_only_to_those_who_may_see_it() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let upload = format!("/v1/images/{}?name=debian&project=default&visibility=public", Uuid::new_v4());
     let upload = city.by("admin", Method::PUT, &upload).header("content-length", "4");
     upload.body("application/octet-stream", "disk").send().await.ok();

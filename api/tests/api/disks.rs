@@ -12,7 +12,7 @@ use scp_model::{
 };
 use serde_json::{Value, json};
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 /// The fake server's devices: its system disk, and an unused disk.
 pub fn devices() -> Vec<Device> {
@@ -39,7 +39,7 @@ pub fn added(path: &str, disk: DiskId) -> Result<AddedDisk, String> {
 const DISKS: &str = "/v1/nodes/n1/disks";
 
 /// Reports the disk's health as its node would.
-fn report(city: &City, disk: &Value, fault: Option<&str>) {
+fn report(city: &FakeCity, disk: &Value, fault: Option<&str>) {
     let id: DiskId = disk["id"].as_str().and_then(|id| id.parse().ok()).expect("an id");
     let seen = DiskSeen { name: "ata-WDC_2".into(), size_mib: 1 << 20, fault: fault.map(Into::into) };
     let (node, reports) = (city.cluster.node(), vec![Report::Disks(BTreeMap::from([(id, seen)]))]);
@@ -48,7 +48,7 @@ fn report(city: &City, disk: &Value, fault: Option<&str>) {
 
 #[tokio::test]
 async fn an_administrator_adds_an_unused_disk_and_sees_it_with_all_others() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let devices = city.get("admin", "/v1/nodes/n1/devices").await.ok();
     assert_eq!(devices["items"][0]["in_use"], "is the system disk");
     assert_eq!(devices["items"][1]["in_use"], Value::Null);
@@ -78,7 +78,7 @@ async fn an_administrator_adds_an_unused_disk_and_sees_it_with_all_others() {
 }
 
 /// Meets the requirements of iSCSI exports: tgt on the node, and a secret for the city.
-pub fn allow_exports(city: &City) {
+pub fn allow_exports(city: &FakeCity) {
     let dealing = Dealing {
         generation: 1,
         check: Digest([1; 32]),
@@ -101,7 +101,7 @@ pub fn allow_exports(city: &City) {
 
 #[tokio::test]
 async fn a_lun_is_on_a_san_and_its_password_is_in_no_response() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (lun, password) = ("iscsi://192.0.2.9/iqn.2001-04.org.example:a/1", "swordfish-swordfish");
     let chap = json!({ "user": "n1", "password": password });
     for invalid in [

@@ -4,9 +4,9 @@ use axum::http::Method;
 use scp_model::{Command, command::SetVmPower, sandbox::Power};
 use serde_json::json;
 
-use crate::{ask::Frames, city::City};
+use crate::{ask::Frames, city::FakeCity};
 
-async fn watch(city: &City, user: &str, query: &str, last: Option<u64>) -> Frames {
+async fn watch(city: &FakeCity, user: &str, query: &str, last: Option<u64>) -> Frames {
     let mut ask = city.by(user, Method::GET, &format!("/v1/events/watch{query}"));
     if let Some(last) = last {
         ask = ask.header("last-event-id", &last.to_string());
@@ -14,14 +14,14 @@ async fn watch(city: &City, user: &str, query: &str, last: Option<u64>) -> Frame
     Frames::new(ask.raw().await)
 }
 
-fn flip(city: &City, vm: &str, power: Power) {
+fn flip(city: &FakeCity, vm: &str, power: Power) {
     let vm = vm.parse().expect("an id");
     city.cluster.must(Command::SetVmPower(SetVmPower { vm, power }));
 }
 
 #[tokio::test]
 async fn events_are_listed_oldest_first_and_go_on_from_where_one_was() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     let all = city.get("auditor", "/v1/events?limit=1000").await.ok();
     let sequences: Vec<u64> = all["items"]
@@ -47,7 +47,7 @@ async fn events_are_listed_oldest_first_and_go_on_from_where_one_was() {
 
 #[tokio::test]
 async fn a_watch_tells_what_happens_after_it_began_to_those_who_may_see_it() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     let mut member = watch(&city, "member", "", None).await;
     let mut stranger = watch(&city, "stranger", "", None).await;
@@ -69,7 +69,7 @@ async fn a_watch_tells_what_happens_after_it_began_to_those_who_may_see_it() {
 
 #[tokio::test]
 async fn a_watch_resumes_without_a_gap_and_without_a_repetition() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     let mut first = watch(&city, "reader", "?subject_kind=vm", None).await;
     first.next().await.expect("ready");
@@ -93,7 +93,7 @@ async fn a_watch_resumes_without_a_gap_and_without_a_repetition() {
 
 #[tokio::test]
 async fn a_watch_that_comes_too_late_is_told_to_look_again_and_goes_on() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     {
         // Drop the oldest events, as the ring buffer does when it is full.
@@ -116,7 +116,7 @@ async fn a_watch_that_comes_too_late_is_told_to_look_again_and_goes_on() {
 
 #[tokio::test]
 async fn a_watch_ends_with_its_token_and_changes_with_its_roles() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     let mut reader = watch(&city, "reader", "", None).await;
     reader.next().await.expect("ready");
@@ -132,7 +132,7 @@ async fn a_watch_ends_with_its_token_and_changes_with_its_roles() {
 async fn watches_have_a_bound() {
     let options =
         scp_api::server::Options { password_cost: crate::city::CHEAP, watches_max: 1, ..Default::default() };
-    let city = City::with(options).await;
+    let city = FakeCity::with(options).await;
     let first = watch(&city, "reader", "", None).await;
     city.get("reader", "/v1/events/watch").await.problem("overloaded");
     drop(first);

@@ -3,15 +3,15 @@
 use axum::http::Method;
 use serde_json::{Value, json};
 
-use crate::{ask::Reply, city::City};
+use crate::{ask::Reply, city::FakeCity};
 
-async fn change(city: &City, who: &str, body: Value) -> Reply {
+async fn change(city: &FakeCity, who: &str, body: Value) -> Reply {
     city.by(who, Method::PATCH, "/v1/floating-ips/town").json(body).send().await
 }
 
 #[tokio::test]
 async fn one_address_forwards_ports_to_several_vms() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("debian").await;
     for (name, allow) in [("web", "tcp:443"), ("db", "tcp:22")] {
         let vm = json!({ "name": name, "flavor": "small", "image": "debian", "allow": [{ "allow": allow }] });

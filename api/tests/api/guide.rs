@@ -3,7 +3,7 @@
 use axum::http::Method;
 use serde_json::Value;
 
-use crate::{ask::Frames, city::City};
+use crate::{ask::Frames, city::FakeCity};
 
 const GUIDE: &str = include_str!("../../../docs/api.md");
 
@@ -14,7 +14,7 @@ fn blocks(language: &str) -> Vec<&'static str> {
 }
 
 /// Sends a request from the guide verbatim, but with a real token.
-async fn run(city: &City, block: &str) -> crate::ask::Reply {
+async fn run(city: &FakeCity, block: &str) -> crate::ask::Reply {
     let (head, body) = block.split_once("\n\n").expect("headers, an empty line, a body");
     let mut lines = head.lines();
     let (method, target) = lines.next().and_then(|line| line.split_once(' ')).expect("a method and a path");
@@ -28,7 +28,7 @@ async fn run(city: &City, block: &str) -> crate::ask::Reply {
 
 #[tokio::test]
 async fn the_requests_of_the_guide_do_what_it_says() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let requests = blocks("http");
     assert_eq!(requests.len(), 5);
@@ -52,7 +52,7 @@ async fn the_requests_of_the_guide_do_what_it_says() {
 
 #[tokio::test]
 async fn the_problem_of_the_guide_is_the_one_that_is_answered() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let mut shown: Value = serde_json::from_str(blocks("json")[0]).expect("the example is JSON");
     let body = serde_json::json!({ "name": "a b", "flavor": "huge", "image": "debian" });
@@ -63,7 +63,7 @@ async fn the_problem_of_the_guide_is_the_one_that_is_answered() {
 
 #[tokio::test]
 async fn the_frames_of_the_guide_are_those_of_a_watch() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let frames = blocks("text")[0];
     let mut watch = Frames::new(city.by("member", Method::GET, "/v1/events/watch").raw().await);
     let ready = watch.next().await.expect("it begins");

@@ -10,7 +10,7 @@ use scp_model::{NodeId, ResourceId};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{apps::push, city::City};
+use crate::{apps::push, city::FakeCity};
 
 /// The last sample of every node of the test's cluster.
 pub fn readings(node: NodeId) -> Vec<(Object, Reading)> {
@@ -23,11 +23,11 @@ pub fn readings(node: NodeId) -> Vec<(Object, Reading)> {
 }
 
 /// Sets a node's metrics history; `None` makes the node hang.
-fn record(city: &City, node: NodeId, rows: Option<Vec<Row>>) {
+fn record(city: &FakeCity, node: NodeId, rows: Option<Vec<Row>>) {
     city.cluster.history.lock().expect("no panic").insert(node, rows);
 }
 
-async fn history(city: &City, user: &str, query: &str) -> History {
+async fn history(city: &FakeCity, user: &str, query: &str) -> History {
     serde_json::from_value(city.get(user, &format!("/v1/history?{query}")).await.ok()).expect("a history")
 }
 
@@ -38,7 +38,7 @@ fn first<const N: usize>(history: &History, name: &str) -> [Option<f32>; N] {
 
 #[tokio::test]
 async fn requests_are_summed_over_the_routers_and_latency_is_weighted_by_them() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     push(&city, "member", "shop", json!({})).await.ok();
     let row = |requests, errors, waited| vec![Some(requests), Some(errors), Some(waited)];
     record(&city, city.cluster.node, Some(vec![row(3.0, 1.0, 0.75), row(0.0, 0.0, 0.0), Vec::new()]));
@@ -51,7 +51,7 @@ async fn requests_are_summed_over_the_routers_and_latency_is_weighted_by_them() 
 
 #[tokio::test]
 async fn a_vm_that_moved_has_the_records_of_both_nodes_and_counts_once() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     let row = |busy, memory| vec![Some(busy), Some(2.0), Some(memory)];
     record(&city, city.cluster.node, Some(vec![row(1.0, 100.0), row(1.0, 100.0)]));
@@ -63,7 +63,7 @@ async fn a_vm_that_moved_has_the_records_of_both_nodes_and_counts_once() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_and_with_a_hung_node_the_others_records_come_in_time() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     record(&city, city.cluster.node, Some(vec![vec![Some(2.0), Some(8.0)]]));
     record(&city, city.add_node("second"), None);
     city.cluster.set_quorum(false);
@@ -76,7 +76,7 @@ async fn without_a_quorum_and_with_a_hung_node_the_others_records_come_in_time()
 
 #[tokio::test]
 async fn each_range_ends_with_the_last_recorded_step_and_bad_queries_are_refused() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.cluster.advance_ms(60_000);
     let now_s = crate::cluster::BEGINNING / 1000 + 61;
     for (range, step_s, steps, end_s) in
@@ -99,7 +99,7 @@ async fn each_range_ends_with_the_last_recorded_step_and_bad_queries_are_refused
 
 #[tokio::test]
 async fn prometheus_has_the_last_sample() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let text = String::from_utf8(city.get("operator", "/metrics").await.bytes.to_vec()).expect("text");
     let id = ResourceId::from_u128(5);
     for line in [

@@ -6,17 +6,17 @@ use axum::http::Method;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::city::{City, Fault, PASSWORD};
+use crate::city::{FakeCity, Fault, PASSWORD};
 
 const KEY: &str = "7e57ab1e-0000-4000-8000-000000000001";
 
-async fn keyed(city: &City, method: Method, target: &str, body: Value) -> crate::ask::Reply {
+async fn keyed(city: &FakeCity, method: Method, target: &str, body: Value) -> crate::ask::Reply {
     city.by("member", method, target).header("idempotency-key", KEY).json(body).send().await
 }
 
 #[tokio::test]
 async fn a_lost_answer_repeated_makes_one_vm() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let body = json!({ "name": "web", "flavor": "small", "image": "debian" });
     city.cluster.fail_next(Fault::AnswerLost);
@@ -32,7 +32,7 @@ async fn a_lost_answer_repeated_makes_one_vm() {
 
 #[tokio::test]
 async fn with_an_id_of_the_clients_a_repeat_is_safe_even_when_the_key_is_forgotten() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let body =
         json!({ "id": Uuid::new_v4().to_string(), "name": "web", "flavor": "small", "image": "debian" });
@@ -46,7 +46,7 @@ async fn with_an_id_of_the_clients_a_repeat_is_safe_even_when_the_key_is_forgott
 
 #[tokio::test]
 async fn a_repeated_deletion_succeeds_though_nothing_is_left() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     city.cluster.fail_next(Fault::AnswerLost);
     keyed(&city, Method::DELETE, "/v1/vms/web", json!({})).await.problem("no_quorum");
@@ -59,7 +59,7 @@ async fn a_repeated_deletion_succeeds_though_nothing_is_left() {
 
 #[tokio::test]
 async fn a_key_counts_for_its_user_and_route_only() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     keyed(&city, Method::POST, "/v1/vms/web/stop", json!({})).await.ok();
     assert_eq!(keyed(&city, Method::POST, "/v1/vms/web/start", json!({})).await.ok()["power"], "running");
@@ -71,7 +71,7 @@ async fn a_key_counts_for_its_user_and_route_only() {
 
 #[tokio::test]
 async fn a_key_that_is_used_with_other_contents_is_refused() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     let body = |id: &str, name: &str| json!({ "id": id, "name": name, "flavor": "small", "image": "debian" });
     let (one, two) = (Uuid::new_v4().to_string(), Uuid::new_v4().to_string());
@@ -82,7 +82,7 @@ async fn a_key_that_is_used_with_other_contents_is_refused() {
 
 #[tokio::test]
 async fn a_key_names_one_request_on_every_route() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     // Raise the format level, as an upgrade of all servers would.
     city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
     let keyed = async |method: Method, target: &str, body: Value| {
@@ -107,7 +107,7 @@ async fn a_key_names_one_request_on_every_route() {
 
 #[tokio::test]
 async fn of_two_at_once_with_one_key_one_is_done() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let volume = |name: &str| json!({ "name": name, "project": "default", "size_mib": 64 });
     let keyed = async |body: Value| {
         let ask = city.by("admin", Method::POST, "/v1/volumes").header("idempotency-key", KEY);
@@ -134,7 +134,7 @@ async fn of_two_at_once_with_one_key_one_is_done() {
 
 #[tokio::test]
 async fn a_join_token_is_not_told_twice() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let create = || {
         let ask = city.by("operator", Method::POST, "/v1/join-tokens").header("idempotency-key", KEY);
         ask.json(json!({})).send()
@@ -147,7 +147,7 @@ async fn a_join_token_is_not_told_twice() {
 
 #[tokio::test]
 async fn a_repeated_upload_is_answered_with_the_image_that_is_there() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let target = format!("/v1/images/{}?name=debian", Uuid::new_v4());
     let upload = || {
         let ask = city.by("member", Method::PUT, &target).header("content-length", "9");
@@ -160,7 +160,7 @@ async fn a_repeated_upload_is_answered_with_the_image_that_is_there() {
 
 #[tokio::test]
 async fn a_rejection_is_repeated_too() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let body = json!({ "name": "admin", "password": PASSWORD });
     let create = || {
         let ask = city.by("admin", Method::POST, "/v1/users").header("idempotency-key", KEY);

@@ -3,13 +3,13 @@
 use axum::http::Method;
 use serde_json::{Value, json};
 
-use crate::{ask::Reply, city::City};
+use crate::{ask::Reply, city::FakeCity};
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ana@city";
 
 /// A city with one object each of eight kinds, and the objects' paths.
-async fn with_things() -> (City, [&'static str; 8]) {
-    let city = City::new().await;
+async fn with_things() -> (FakeCity, [&'static str; 8]) {
+    let city = FakeCity::new().await;
     city.cluster.state.lock().expect("no panic").rise_to(scp_model::Level::RESOURCES);
     city.vm("web").await;
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": KEY })).await.ok();
@@ -24,7 +24,7 @@ async fn with_things() -> (City, [&'static str; 8]) {
     (city, [vm, image, keypair, network, volume, external, project, node])
 }
 
-async fn change(city: &City, thing: &str, tag: Option<&str>, body: Value) -> Reply {
+async fn change(city: &FakeCity, thing: &str, tag: Option<&str>, body: Value) -> Reply {
     let ask = city.by("admin", Method::PATCH, &format!("/v1/{thing}")).json(body);
     if let Some(tag) = tag { ask.header("if-match", tag).send().await } else { ask.send().await }
 }

@@ -9,19 +9,19 @@ use scp_model::{KeypairId, RequestId};
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::city::{City, DEFAULT, name};
+use crate::city::{DEFAULT, FakeCity, name};
 
 const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ana@city";
 
 /// Opens a stream to the city's node, authenticated with `token`.
-async fn connect(city: &City, token: &str) -> Result<NativeClient, NativeError> {
+async fn connect(city: &FakeCity, token: &str) -> Result<NativeClient, NativeError> {
     let (ours, theirs) = tokio::io::duplex(64 << 10);
     let native = Arc::new(Native::new(city.cluster.clone()));
     tokio::spawn(async move { native.serve(theirs).await });
     NativeClient::open(ours, token).await
 }
 
-async fn by(city: &City, user: &str) -> NativeClient {
+async fn by(city: &FakeCity, user: &str) -> NativeClient {
     connect(city, city.token(user)).await.expect("the token is good")
 }
 
@@ -38,7 +38,7 @@ fn code<T: std::fmt::Debug>(result: Result<T, NativeError>) -> String {
 
 #[tokio::test]
 async fn what_is_written_is_read_and_a_repeat_changes_nothing() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let member = by(&city, "member").await;
     let (request, keypair) = (RequestId(Uuid::new_v4()), keypair("ana"));
     let ask = Ask::CreateKeypair { request, keypair: keypair.clone() };
@@ -60,7 +60,7 @@ async fn what_is_written_is_read_and_a_repeat_changes_nothing() {
 
 #[tokio::test]
 async fn permissions_are_those_of_http() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let kept = keypair("kept");
     by(&city, "member").await.create_keypair(kept.clone()).await.expect("a member may");
     for user in ["reader", "stranger", "nobody", "operator", "auditor"] {
@@ -80,7 +80,7 @@ async fn permissions_are_those_of_http() {
 
 #[tokio::test]
 async fn whoever_has_no_good_token_gets_no_further() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     assert_eq!(code(connect(&city, "").await.map(|_| ())), "token_refused");
     let (body, signature) = city.token("admin").split_once('.').expect("a token has two parts");
     let (_, other) = city.token("member").split_once('.').expect("a token has two parts");
@@ -98,7 +98,7 @@ async fn whoever_has_no_good_token_gets_no_further() {
 
 #[tokio::test]
 async fn callers_of_one_stream_are_answered_each_by_their_own() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let member = by(&city, "member").await;
     let keypairs: Vec<_> = (0..90).map(|at| keypair(&format!("k{at}"))).collect();
     let written = join_all(keypairs.iter().map(|keypair| member.create_keypair(keypair.clone()))).await;

@@ -16,19 +16,19 @@ use tokio::{
     time::timeout,
 };
 
-use crate::city::{City, DEFAULT, OTHER};
+use crate::city::{DEFAULT, FakeCity, OTHER};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Opens a stream to the city's node with a buffer of `bytes` bytes.
-fn stream(city: &City, bytes: usize) -> DuplexStream {
+fn stream(city: &FakeCity, bytes: usize) -> DuplexStream {
     let (ours, theirs) = tokio::io::duplex(bytes);
     let native = Arc::new(Native::new(city.cluster.clone()));
     tokio::spawn(async move { native.serve(theirs).await });
     ours
 }
 
-async fn by(city: &City, user: &str) -> WatchClient {
+async fn by(city: &FakeCity, user: &str) -> WatchClient {
     WatchClient::open(stream(city, 64 << 10), city.token(user)).await.expect("the token is good")
 }
 
@@ -59,7 +59,7 @@ fn code<T: std::fmt::Debug>(result: Result<T, WatchEnd>) -> String {
 }
 
 /// Toggles the VM's power `count` times, which produces one event each.
-async fn flip(city: &City, vm: VmId, count: usize) {
+async fn flip(city: &FakeCity, vm: VmId, count: usize) {
     for _ in 0..count {
         let power = match city.cluster.snapshot().compute.vms[&vm].spec.power {
             Power::Running => Power::Stopped,
@@ -70,23 +70,23 @@ async fn flip(city: &City, vm: VmId, count: usize) {
     }
 }
 
-async fn vm(city: &City) -> VmId {
+async fn vm(city: &FakeCity) -> VmId {
     city.vm("web").await.parse().expect("an id")
 }
 
 /// Number of the newest event.
-fn newest(city: &City) -> u64 {
+fn newest(city: &FakeCity) -> u64 {
     city.cluster.snapshot().next_event - 1
 }
 
 /// Advances all sequence numbers by `count`, as if that many events had left the ring buffer.
-fn move_on(city: &City, count: u64) {
+fn move_on(city: &FakeCity, count: u64) {
     let mut state = city.cluster.state.lock().expect("no panic");
     state.next_event += count;
     state.events.iter_mut().for_each(|event| event.sequence += count);
 }
 
-async fn listed(city: &City, user: &str, query: &str) -> Vec<u64> {
+async fn listed(city: &FakeCity, user: &str, query: &str) -> Vec<u64> {
     let list = city.get(user, &format!("/v1/events?limit=1000&after=0{query}")).await.ok();
     let items = list["items"].as_array().expect("a list");
     items.iter().map(|event| event["sequence"].as_u64().expect("a number")).collect()
@@ -94,7 +94,7 @@ async fn listed(city: &City, user: &str, query: &str) -> Vec<u64> {
 
 #[tokio::test]
 async fn everybody_is_told_what_http_lists_to_them_and_no_more() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.place(&city.vm("web").await);
     let target = format!("/v1/images/{}?name=theirs", uuid::Uuid::new_v4());
     let upload = city.by("stranger", Method::PUT, &target).header("content-length", "9");
@@ -117,7 +117,7 @@ async fn everybody_is_told_what_http_lists_to_them_and_no_more() {
 
 #[tokio::test]
 async fn each_subscription_of_a_stream_is_told_what_its_filter_has() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = vm(&city).await;
     let client = by(&city, "auditor").await;
     let kind = Some(SubjectKind::Image);
@@ -162,7 +162,7 @@ async fn each_subscription_of_a_stream_is_told_what_its_filter_has() {
 
 #[tokio::test]
 async fn a_watch_resumes_without_a_gap_and_without_a_repetition() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = vm(&city).await;
     let filter = Filter { kind: Some(SubjectKind::Vm), ..Filter::default() };
     let mut first = begin(&by(&city, "reader").await, filter, None).await;
@@ -181,7 +181,7 @@ async fn a_watch_resumes_without_a_gap_and_without_a_repetition() {
 
 #[tokio::test(start_paused = true)]
 async fn a_quiet_subscription_learns_how_far_it_is() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = vm(&city).await;
     let filter = Filter { kind: Some(SubjectKind::Node), ..Filter::default() };
     let subscription = begin(&by(&city, "auditor").await, filter, None).await;
@@ -196,7 +196,7 @@ async fn a_quiet_subscription_learns_how_far_it_is() {
 
 #[tokio::test]
 async fn who_comes_too_late_or_from_another_city_is_told_the_gap() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = vm(&city).await;
     move_on(&city, 1000);
     let client = by(&city, "reader").await;
@@ -215,7 +215,7 @@ async fn who_comes_too_late_or_from_another_city_is_told_the_gap() {
 #[tokio::test]
 async fn a_reader_slower_than_the_ring_is_told_so_and_the_node_keeps_nothing_for_it() {
     const FLIPS: usize = 2000;
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = vm(&city).await;
     // Connect client and node through 1 KiB buffers, and a relay that the test can pause.
     let (ours, middle) = tokio::io::duplex(1024);
@@ -255,7 +255,7 @@ async fn a_reader_slower_than_the_ring_is_told_so_and_the_node_keeps_nothing_for
 
 #[tokio::test]
 async fn a_program_that_does_not_take_its_events_loses_that_subscription_and_no_other() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = vm(&city).await;
     let client = by(&city, "reader").await;
     let mut idle = begin(&client, Filter::default(), None).await;
@@ -279,7 +279,7 @@ async fn a_program_that_does_not_take_its_events_loses_that_subscription_and_no_
 
 #[tokio::test]
 async fn permission_is_that_of_the_moment() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = vm(&city).await;
     let client = by(&city, "reader").await;
     let theirs = Filter { project: Some(OTHER), ..Filter::default() };
@@ -298,7 +298,7 @@ async fn permission_is_that_of_the_moment() {
 
 #[tokio::test]
 async fn subscriptions_have_a_bound_and_a_dropped_one_gives_its_place_back() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let client = by(&city, "reader").await;
     let all = (0..SUBSCRIPTIONS_MAX).map(|_| client.subscribe(Filter::default(), None));
     let mut all = futures::future::try_join_all(all).await.expect("there is room");
@@ -317,7 +317,7 @@ enum Order {
 #[tokio::test]
 async fn whoever_talks_nonsense_loses_the_stream() {
     const VERSION: u16 = 2;
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let frame = |orders: &Vec<Order>| scp_codec::encode(VERSION, orders).expect("it encodes");
     let subscribe = |id| Order::Subscribe { id, filter: Filter::default(), after: None };
     let damaged = {

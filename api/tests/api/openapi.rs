@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 const METHODS: [&str; 5] = ["get", "post", "put", "patch", "delete"];
 
-async fn document(city: &City) -> Value {
+async fn document(city: &FakeCity) -> Value {
     city.ask(Method::GET, "/v1/openapi.json").send().await.ok()
 }
 
@@ -41,7 +41,7 @@ fn references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
 
 #[tokio::test]
 async fn the_document_is_openapi_3_1_and_whole() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let document = document(&city).await;
     assert!(document["openapi"].as_str().expect("a version").starts_with("3.1."));
     assert_eq!(document["info"]["title"], "Storm Cloud Platform");
@@ -94,7 +94,7 @@ async fn the_document_is_openapi_3_1_and_whole() {
 #[tokio::test]
 async fn the_document_in_the_reference_is_current() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/openapi.json");
-    let document = document(&City::new().await).await;
+    let document = document(&FakeCity::new().await).await;
     if std::env::var_os("REWRITE").is_some() {
         std::fs::write(path, format!("{document:#}\n")).expect("docs/reference is writable");
     }
@@ -105,7 +105,7 @@ async fn the_document_in_the_reference_is_current() {
 
 #[tokio::test]
 async fn the_document_says_what_the_server_enforces() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let document = document(&city).await;
     let upload =
         "/paths/~1v1~1images~1{image}/put/requestBody/content/application~1octet-stream/schema/format";
@@ -118,7 +118,7 @@ async fn the_document_says_what_the_server_enforces() {
 
 #[tokio::test]
 async fn the_document_has_every_route_and_every_route_asks_who_it_is() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let document = document(&city).await;
     let operations = operations(&document);
     let guide = include_str!("../../../docs/api.md");
@@ -141,7 +141,7 @@ async fn the_document_has_every_route_and_every_route_asks_who_it_is() {
 
 #[tokio::test]
 async fn what_needs_no_token_says_nothing_about_the_city() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     assert_eq!(&city.ask(Method::GET, "/healthz").send().await.bytes[..], b"ok\n");
     let code = city.ask(Method::GET, "/errors/no_quorum").send().await;
     assert!(String::from_utf8_lossy(&code.bytes).contains("no quorum"));

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     ask::{Ask, Reply},
-    city::{City, DEFAULT, OTHER, PASSWORD},
+    city::{DEFAULT, FakeCity, OTHER, PASSWORD},
 };
 
 pub const TOKENS: &str = "/identity/v3/auth/tokens";
@@ -22,11 +22,11 @@ pub fn password(user: &str) -> Value {
 
 /// A client with a token of Keystone.
 pub struct Client<'a> {
-    pub city: &'a City,
+    pub city: &'a FakeCity,
     pub token: String,
 }
 
-impl City {
+impl FakeCity {
     /// Logs a fixture user in to Keystone: `stranger` in the project `other`, all others in `default`.
     pub async fn openstack(&self, user: &str) -> Client<'_> {
         let project = hex(if user == "stranger" { OTHER } else { DEFAULT });

@@ -5,7 +5,7 @@ use scp_model::{Actor, Command, Report, Unit, VmId, fact::ReportBatch, sandbox::
 use serde_json::{Value, json};
 
 use crate::{
-    city::{City, DEFAULT},
+    city::{DEFAULT, FakeCity},
     openstack::{Client, hex},
 };
 
@@ -16,7 +16,7 @@ fn id_of(object: &Value) -> String {
     object["id"].as_str().expect("it has an id").to_owned()
 }
 
-fn report(city: &City, reports: Vec<Report>) {
+fn report(city: &FakeCity, reports: Vec<Report>) {
     let node = city.cluster.node;
     city.cluster
         .apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }))
@@ -25,7 +25,7 @@ fn report(city: &City, reports: Vec<Report>) {
 }
 
 /// Simulates the node: completes pending removals, and brings the VM to its desired state.
-pub fn settle(city: &City, id: &str) {
+pub fn settle(city: &FakeCity, id: &str) {
     let state = city.cluster.snapshot();
     let gone = state.evictions.values().map(|eviction| match eviction.unit {
         Unit::Vm(vm) => Report::VmGone { vm, epoch: eviction.epoch },
@@ -96,7 +96,7 @@ impl Client<'_> {
 
 #[tokio::test]
 async fn servers_and_volumes_take_the_same_zones_and_show_the_requested_one() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     for (zone, is_pinned) in [("nova", false), ("z1", true)] {
         let id = os.running(json!({ "imageRef": image, "availability_zone": zone })).await;
@@ -115,7 +115,7 @@ async fn servers_and_volumes_take_the_same_zones_and_show_the_requested_one() {
 
 #[tokio::test]
 async fn the_requests_of_horizon_are_answered() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     for (kind, status) in [("x509", 400), ("ssh", 200)] {
         os.add("os-keypairs", json!({ "keypair": { "name": "typed", "type": kind } }), status).await;
@@ -145,7 +145,7 @@ async fn the_requests_of_horizon_are_answered() {
 
 #[tokio::test]
 async fn a_server_gets_its_hardware_from_the_properties_of_its_image_or_boot_volume() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("windows").await);
     let properties = [
         ("hw_disk_bus", "sata"),
@@ -173,7 +173,7 @@ async fn a_server_gets_its_hardware_from_the_properties_of_its_image_or_boot_vol
 
 #[tokio::test]
 async fn a_server_is_a_vm_with_a_display_name_and_metadata() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let keypair = os.add("os-keypairs", json!({ "keypair": { "name": "my key" } }), 200).await;
     assert!(keypair["keypair"]["private_key"].as_str().unwrap().contains("OPENSSH PRIVATE KEY"));
@@ -217,7 +217,7 @@ async fn a_server_is_a_vm_with_a_display_name_and_metadata() {
 
 #[tokio::test]
 async fn a_request_that_cannot_be_fulfilled_creates_nothing() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let new_volume = json!({ "source_type": "blank", "destination_type": "volume", "volume_size": 1 });
     for (key, value, status) in [
@@ -246,7 +246,7 @@ async fn a_request_that_cannot_be_fulfilled_creates_nothing() {
 
 #[tokio::test]
 async fn actions_pass_through_novas_statuses() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image, other) =
         (city.openstack("member").await, city.image("debian").await, city.image("ubuntu").await);
     let flavor = json!({ "flavor": { "name": "m1.large", "id": "42", "ram": 1024, "vcpus": 2, "disk": 2 } });
@@ -289,7 +289,7 @@ async fn actions_pass_through_novas_statuses() {
 
 #[tokio::test]
 async fn existing_ports_and_volumes_outlive_their_server() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     city.vm("first").await;
     let network = id_of(&os.nova("os-tenant-networks").await["networks"][0]);
@@ -323,7 +323,7 @@ async fn existing_ports_and_volumes_outlive_their_server() {
 
 #[tokio::test]
 async fn a_server_gains_and_loses_devices_and_security_groups() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let (id, volume) = (os.running(json!({ "imageRef": image })).await, os.volume(None).await);
     // A stopped server has no guest to wait for.
@@ -358,7 +358,7 @@ async fn a_server_gains_and_loses_devices_and_security_groups() {
 
 #[tokio::test]
 async fn the_password_and_the_disk_config_are_settings_of_the_guest() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id =
         os.running(json!({ "imageRef": image, "adminPass": "first", "OS-DCF:diskConfig": "MANUAL" })).await;
@@ -375,7 +375,7 @@ async fn the_password_and_the_disk_config_are_settings_of_the_guest() {
 
 #[tokio::test]
 async fn a_volume_keeps_its_device_when_others_come_and_go() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id = os.running(json!({ "imageRef": image })).await;
     let [oldest, older, newest] = [os.volume(None).await, os.volume(None).await, os.volume(None).await];
@@ -408,7 +408,7 @@ async fn a_volume_keeps_its_device_when_others_come_and_go() {
 
 #[tokio::test]
 async fn a_server_without_ports_gets_none_when_it_is_placed_again() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let id = os.running(json!({ "imageRef": image })).await;
     os.through(&id, json!({ "os-stop": null })).await;
@@ -421,7 +421,7 @@ async fn a_server_without_ports_gets_none_when_it_is_placed_again() {
 
 #[tokio::test]
 async fn lists_are_filtered_and_paged() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let policy = json!({ "server_group": { "name": "apart", "policies": ["anti-affinity"] } });
     let group = id_of(&os.add("os-server-groups", policy, 200).await["server_group"]);
@@ -458,7 +458,7 @@ async fn lists_are_filtered_and_paged() {
 
 #[tokio::test]
 async fn a_key_pair_is_returned_as_it_was_uploaded() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let os = city.openstack("member").await;
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ana@city\n";
     let body = json!({ "keypair": { "name": "me", "public_key": key } });
@@ -473,7 +473,7 @@ async fn a_key_pair_is_returned_as_it_was_uploaded() {
 
 #[tokio::test]
 async fn an_image_cannot_attach_a_volume_of_the_project() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("debian").await);
     let mappings = json!([{ "source_type": "volume", "uuid": os.volume(None).await }]).to_string();
     os.add(

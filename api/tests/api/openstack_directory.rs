@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     ask::Reply,
-    city::{City, DEFAULT, OTHER, PASSWORD},
+    city::{DEFAULT, FakeCity, OTHER, PASSWORD},
     openstack::{Client, hex, password},
 };
 
@@ -22,7 +22,7 @@ async fn send(client: &Client<'_>, method: Method, path: &str) -> Reply {
     client.ask(method, &format!("/identity/v3/{path}")).send().await
 }
 
-async fn login(city: &City, identity: Value, project: ProjectId) -> Reply {
+async fn login(city: &FakeCity, identity: Value, project: ProjectId) -> Reply {
     city.keystone(identity, json!({ "project": { "id": hex(project) } })).await
 }
 
@@ -34,13 +34,13 @@ fn column(list: &Value, key: &str) -> Vec<String> {
         .collect()
 }
 
-async fn kinds(city: &City) -> Vec<String> {
+async fn kinds(city: &FakeCity) -> Vec<String> {
     column(&city.get("auditor", "/v1/directory").await.ok()["entries"], "kind")
 }
 
 #[tokio::test]
 async fn a_registered_service_is_in_the_catalog_and_the_platforms_own_are_immutable() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (admin, member) = (city.openstack("admin").await, city.openstack("member").await);
     let swift = register(&admin, "services", json!({ "service": { "type": "object-store" } })).await;
     let endpoint = |service: &str, url: &str| json!({ "endpoint": { "service_id": service, "interface": "public", "url": url, "region": "north" } });
@@ -68,7 +68,7 @@ async fn a_registered_service_is_in_the_catalog_and_the_platforms_own_are_immuta
 
 #[tokio::test]
 async fn a_further_role_is_in_tokens_and_grants_nothing_here() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let admin = city.openstack("admin").await;
     admin.post("/identity/v3/roles", json!({ "role": { "name": "Admin" } })).await.expect(409);
     let role = register(&admin, "roles", json!({ "role": { "name": "archivist" } })).await;
@@ -108,7 +108,7 @@ async fn a_further_role_is_in_tokens_and_grants_nothing_here() {
 
 #[tokio::test]
 async fn a_login_names_the_users_domain_which_cannot_be_disabled_while_it_has_users() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let admin = city.openstack("admin").await;
     let id = register(&admin, "domains", json!({ "domain": { "name": "schools" } })).await;
     let user = json!({ "user": { "name": "ana", "password": PASSWORD, "domain_id": id } });
@@ -133,7 +133,7 @@ async fn a_login_names_the_users_domain_which_cannot_be_disabled_while_it_has_us
 
 #[tokio::test]
 async fn only_administrators_read_a_blob_and_an_ec2_credential_verifies_signatures() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let admin = city.openstack("admin").await;
     let blob = r#"{"access":"key","secret":"very secret"}"#;
     let body = |kind| json!({ "credential": { "type": kind, "user_id": MEMBER, "project_id": hex(DEFAULT), "blob": blob } });

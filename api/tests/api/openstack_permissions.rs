@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     apps::report,
     ask::Reply,
-    city::{City, DEFAULT, OTHER},
+    city::{DEFAULT, FakeCity, OTHER},
     openstack::{Client, hex},
 };
 
@@ -31,7 +31,7 @@ const EXEMPT: [&str; 3] = [
 ];
 
 /// Lists all routes by parsing the router's debug output, since axum exposes them nowhere else.
-fn routes(city: &City) -> BTreeSet<String> {
+fn routes(city: &FakeCity) -> BTreeSet<String> {
     let text = format!("{:?}", city.router).replace("{token_project}", "OWN");
     let is_served = |path: &&str| MOUNTS.iter().any(|mount| path.starts_with(mount));
     text.split('"')
@@ -87,7 +87,7 @@ impl Caller<'_> {
     }
 }
 
-async fn caller<'a>(city: &'a City, user: &str) -> Caller<'a> {
+async fn caller<'a>(city: &'a FakeCity, user: &str) -> Caller<'a> {
     Caller {
         client: city.openstack(user).await,
         project: hex(if user == "stranger" { OTHER } else { DEFAULT }),
@@ -95,7 +95,7 @@ async fn caller<'a>(city: &'a City, user: &str) -> Caller<'a> {
 }
 
 /// The ids of the objects that exist before the table is run.
-async fn given(city: &City) -> BTreeMap<String, String> {
+async fn given(city: &FakeCity) -> BTreeMap<String, String> {
     report(city, Report::Engines([(Engine::Postgres, "15.8".into())].into()));
     let outside = json!({ "name": "outside", "range": "192.0.2.8/29" });
     let outside = city.post("admin", "/v1/external-networks", outside).await.ok();
@@ -110,7 +110,7 @@ async fn given(city: &City) -> BTreeMap<String, String> {
 }
 
 /// Completes the first automatic backups, before which Trove refuses a manual one.
-fn complete_backups(city: &City) {
+fn complete_backups(city: &FakeCity) {
     let mut state = city.cluster.state.lock().expect("no test panics with the lock");
     for id in state.storage.databases.keys().copied().collect::<Vec<_>>() {
         state.storage.databases.get_mut(&id).expect("the answer has this shape").backup.full_at =
@@ -119,7 +119,7 @@ fn complete_backups(city: &City) {
 }
 
 /// Runs the table. Returns the ids of the project's objects, and the rows that failed.
-async fn play(city: &City) -> (Vec<String>, Vec<String>) {
+async fn play(city: &FakeCity) -> (Vec<String>, Vec<String>) {
     let (member, reader, stranger) =
         (caller(city, "member").await, caller(city, "reader").await, caller(city, "stranger").await);
     let (mut ids, mut own, mut failures) = (given(city).await, Vec::new(), Vec::new());
@@ -177,7 +177,7 @@ async fn targets(owner: &Caller<'_>, route: &str, values: &[String]) -> Vec<Stri
 
 #[tokio::test]
 async fn a_reader_changes_nothing_and_another_project_changes_and_sees_nothing() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (own, mut failures) = play(&city).await;
     let (member, stranger) = (caller(&city, "member").await, caller(&city, "stranger").await);
     let names = ["secret".to_owned(), "k".to_owned(), hex(DEFAULT), UserId::from_u128(5).to_string()];
@@ -210,7 +210,7 @@ async fn a_reader_changes_nothing_and_another_project_changes_and_sees_nothing()
 
 #[tokio::test]
 async fn every_route_needs_a_token_and_each_that_changes_something_has_a_row() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (rows, routes, mut missing) = (rows(), routes(&city), Vec::new());
     assert!(routes.len() > 100, "{routes:?}");
     for route in routes.iter().filter(|route| !route.ends_with('/')) {

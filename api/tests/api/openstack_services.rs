@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     apps::report,
-    city::{City, DEFAULT},
+    city::{DEFAULT, FakeCity},
     openstack::{Client, hex},
 };
 
@@ -21,8 +21,8 @@ async fn instance(os: &Client<'_>, mut fields: Value, status: u16) -> Value {
     os.post(&trove("/instances"), json!({ "instance": fields })).await.expect(status)["instance"].take()
 }
 
-async fn city_with_postgres() -> City {
-    let city = City::risen().await;
+async fn city_with_postgres() -> FakeCity {
+    let city = FakeCity::risen().await;
     report(&city, Report::Engines([(Engine::Postgres, "15.8".into())].into()));
     city
 }
@@ -110,7 +110,7 @@ async fn part(os: &Client<'_>, path: &str, fields: Value, status: u16) -> String
 
 #[tokio::test]
 async fn octavias_objects_make_up_one_private_load_balancer() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let os = city.openstack("member").await;
     let vm: scp_model::VmId = city.vm("web").await.parse().unwrap();
     let state = city.cluster.snapshot();
@@ -168,7 +168,7 @@ async fn neutron(os: &Client<'_>, kind: &str, fields: Value) -> String {
 
 #[tokio::test]
 async fn a_member_publishes_several_listeners_at_one_floating_ip() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let os = city.openstack("member").await;
     let outside = json!({ "name": "outside", "range": "192.0.2.8/29" });
     let outside = city.post("admin", "/v1/external-networks", outside).await.ok()["id"].take();

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::{
     ask::Reply,
     cities::{OTHER_CITY, change_treaty, partners},
-    city::{City, Fault, profile},
+    city::{FakeCity, Fault, profile},
 };
 
 const RULES: &str = "/v1/projects/default/data-rules";
@@ -22,7 +22,7 @@ fn rules(clause: &str) -> Value {
     json!({ "classes": ["public", "personal"], "policy": [clause] })
 }
 
-async fn pull(city: &City) -> Reply {
+async fn pull(city: &FakeCity) -> Reply {
     let target = format!(
         "/v1/images/{}?name=copy&visibility=public&project=default&from={OTHER_CITY}:atlas",
         Uuid::new_v4()
@@ -30,14 +30,14 @@ async fn pull(city: &City) -> Reply {
     city.by("admin", Method::PUT, &target).send().await
 }
 
-async fn outside(city: &City, user: &str, query: &str) -> Vec<v1::Holding> {
+async fn outside(city: &FakeCity, user: &str, query: &str) -> Vec<v1::Holding> {
     let said: v1::Where =
         serde_json::from_value(city.get(user, &format!("/v1/where{query}")).await.ok()).expect("a list");
     said.holdings.into_iter().filter(|it| it.outside.is_some()).collect()
 }
 
 /// Two cities. The second's image `atlas` holds personal data, and is allowed in GB, the first city's country.
-async fn with_a_personal_image() -> (City, City) {
+async fn with_a_personal_image() -> (FakeCity, FakeCity) {
     let (asking, asked) = partners().await;
     asked.put("admin", RULES, rules("personal:eea,adequacy")).await.ok();
     let class = json!({ "kind": "image", "name": "atlas", "class": "personal" });
@@ -46,7 +46,7 @@ async fn with_a_personal_image() -> (City, City) {
 }
 
 /// Moves the responding server to another country.
-fn move_to(city: &City, country: &str) {
+fn move_to(city: &FakeCity, country: &str) {
     let (node, country) = (city.cluster.node(), country.parse().expect("a country"));
     let update = UpdateNode { node, profile: NodeProfile { country, ..profile("n1") } };
     city.cluster
@@ -112,7 +112,7 @@ async fn the_end_of_a_transfers_treaty_or_adequacy_decision_is_warned_of() {
 
 #[tokio::test]
 async fn an_export_is_listed_and_passes_no_forbidden_server() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.put("admin", RULES, rules("personal:home")).await.ok();
     city.post("member", "/v1/volumes", json!({ "name": "register", "size_mib": 8 })).await.ok();
     move_to(&city, "US");
@@ -148,7 +148,7 @@ async fn a_partner_sees_no_names_of_a_project_whose_policy_forbids_its_country()
 
 #[tokio::test]
 async fn codes_that_are_no_countries_are_refused_and_stored_ones_are_warned_of() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     for (code, meant) in [("UK", "GB"), ("EL", "GR"), ("EU", "eea")] {
         let refused =
             city.put("admin", RULES, rules(&format!("personal:PT,{code}"))).await.problem("invalid");
@@ -167,7 +167,7 @@ async fn codes_that_are_no_countries_are_refused_and_stored_ones_are_warned_of()
 
 #[tokio::test]
 async fn a_load_balancers_logs_follow_its_members_policy_and_are_listed_on_former_servers() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.put("admin", RULES, rules("personal:home")).await.ok();
     city.vm("web").await;
     let balancer = json!({ "name": "front", "protocol": "http", "settings": { "add_members": ["web"] } });
@@ -205,7 +205,7 @@ async fn a_snapshot_with_another_projects_data_needs_as_strict_a_policy() {
 
 #[tokio::test]
 async fn an_erasure_leaves_a_load_balancers_logs_on_a_server_that_is_down() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.post("stranger", "/v1/load-balancers", json!({ "name": "front", "protocol": "http" })).await.ok();
     let (node, mut state) = (city.add_node("n2"), city.cluster.snapshot());
     let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };

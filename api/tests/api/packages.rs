@@ -17,7 +17,7 @@ use zip::{ZipWriter, write::SimpleFileOptions};
 use crate::{
     apps::report,
     ask::Reply,
-    city::{CHEAP, City},
+    city::{CHEAP, FakeCity},
 };
 
 const PAGE: (&str, &str) = ("index.html", "<h1>Opening hours</h1>");
@@ -35,15 +35,15 @@ fn zip(files: &[(&str, &str)]) -> Vec<u8> {
     archive.finish().expect("memory takes it").into_inner()
 }
 
-async fn city() -> City {
-    let city = City::risen().await;
+async fn city() -> FakeCity {
+    let city = FakeCity::risen().await;
     let runtimes = [(Runtime::Static, "1".into()), (Runtime::Php, "8.2".into())].into();
     report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true, ..AppSupport::default() }));
     report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
     city
 }
 
-async fn upload(city: &City, user: &str, file_name: &str, bytes: Vec<u8>) -> Reply {
+async fn upload(city: &FakeCity, user: &str, file_name: &str, bytes: Vec<u8>) -> Reply {
     let ask = city.by(user, Method::POST, &format!("/v1/packages?project=default&file_name={file_name}"));
     ask.header("content-length", &bytes.len().to_string()).body("application/zip", bytes).send().await
 }
@@ -184,7 +184,8 @@ async fn a_refused_deployment_can_be_repeated_with_the_same_package() {
 async fn bad_archives_are_refused_and_none_reads_a_file_of_the_server() {
     let directory = tempfile::tempdir().expect("a directory");
     let staging_dir = directory.path().to_owned();
-    let city = City::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await.rise();
+    let city =
+        FakeCity::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await.rise();
     let own = directory.path().join("scp.toml");
     std::fs::write(&own, "name = \"of-the-server\"").expect("it is written");
     let overlay = format!("[overlay]\n\"leak.txt\" = {:?}\n", own.display().to_string());
@@ -242,7 +243,8 @@ async fn a_staged_archive_is_deployed_by_any_node_unless_it_is_replaced_expired_
     city.cluster.advance_ms(3_600_000);
     city.post("member", &target(&third), json!({ "name": "site" })).await.problem("not_found");
 
-    let (city, strict) = (City::risen().await, json!({ "classes": ["internal"], "policy": ["internal:ES"] }));
+    let (city, strict) =
+        (FakeCity::risen().await, json!({ "classes": ["internal"], "policy": ["internal:ES"] }));
     city.put("admin", "/v1/projects/default/data-rules", strict).await.ok();
     upload(&city, "member", "site.zip", zip(&[PAGE])).await.problem("data_forbidden");
 }

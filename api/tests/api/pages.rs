@@ -6,11 +6,11 @@ use scp_api::v1::{List, Vm};
 use scp_model::{Command, ProjectId, command::CreateProject, tenancy::Quota};
 use serde_json::json;
 
-use crate::city::{City, DEPARTMENT, name};
+use crate::city::{DEPARTMENT, FakeCity, name};
 
 #[tokio::test]
 async fn pages_give_everything_once_and_in_order() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.put("admin", "/v1/projects/default/quota", json!({ "vms": 30 })).await.ok();
     for number in 0..23 {
         city.vm(&format!("vm{number}")).await;
@@ -38,7 +38,7 @@ async fn pages_give_everything_once_and_in_order() {
 
 #[tokio::test]
 async fn a_search_finds_a_part_of_the_name_in_any_case_across_pages() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     for name in ["Web-1", "mail", "intraweb"] {
         city.vm(name).await;
         city.post("member", "/v1/networks", json!({ "name": name })).await.ok();
@@ -60,7 +60,7 @@ async fn a_search_finds_a_part_of_the_name_in_any_case_across_pages() {
 
 #[tokio::test]
 async fn what_is_deleted_between_two_pages_does_not_break_them() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     for number in 0..4 {
         city.vm(&format!("vm{number}")).await;
     }
@@ -74,7 +74,7 @@ async fn what_is_deleted_between_two_pages_does_not_break_them() {
 
 #[tokio::test]
 async fn a_page_token_is_this_lists_or_none() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     for token in ["x", "%2e%2e", "AAAA", "bm9uc2Vuc2U"] {
         let reply = city.get("reader", &format!("/v1/vms?page_token={token}")).await;
         assert_eq!(reply.invalid(), ["page_token"], "{token}");
@@ -87,7 +87,7 @@ async fn a_page_token_is_this_lists_or_none() {
 
 #[tokio::test]
 async fn a_name_that_two_projects_have_asks_which() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.image("debian").await;
     for project in ["default", "other"] {
         let target = format!("/v1/images/{}?name=same&project={project}", uuid::Uuid::new_v4());
@@ -121,7 +121,7 @@ async fn a_name_that_two_projects_have_asks_which() {
 
 #[tokio::test]
 async fn an_id_goes_before_a_name() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let vm = city.vm("web").await;
     assert_eq!(city.get("reader", &format!("/v1/vms/{}", vm.to_uppercase())).await.ok()["id"], json!(vm));
 }

@@ -8,10 +8,10 @@ use scp_model::{
 };
 use serde_json::{Value, json};
 
-use crate::{ask::Reply, city::City};
+use crate::{ask::Reply, city::FakeCity};
 
 /// The server reports that its address 10.0.0.1 is in a subnet of that length, and that it has a second interface.
-fn report_subnet(city: &City, prefix: u8) {
+fn report_subnet(city: &FakeCity, prefix: u8) {
     let interface = |(text, prefix): (&str, u8)| {
         let address = text.parse().expect("an address");
         InterfaceAddress { address, subnet: IpRange::around(address, prefix).expect("a prefix") }
@@ -22,8 +22,8 @@ fn report_subnet(city: &City, prefix: u8) {
     answer.result.expect("a node reports on itself");
 }
 
-async fn city() -> City {
-    let city = City::risen().await;
+async fn city() -> FakeCity {
+    let city = FakeCity::risen().await;
     report_subnet(&city, 24);
     city.post("admin", "/v1/external-networks", json!({ "name": "public", "range": "192.0.2.8/29" }))
         .await
@@ -31,7 +31,7 @@ async fn city() -> City {
     city
 }
 
-async fn subnet(city: &City, range: &str) -> Reply {
+async fn subnet(city: &FakeCity, range: &str) -> Reply {
     city.post("member", "/v1/subnets", json!({ "name": "back", "network": "back", "range": range })).await
 }
 
@@ -68,7 +68,7 @@ async fn a_projects_first_network_avoids_the_servers_range() {
     assert_eq!(subnet["range"], "172.29.0.0/16");
 }
 
-async fn assert_traces(city: &City, rows: &[(&str, &str, bool, &str)]) {
+async fn assert_traces(city: &FakeCity, rows: &[(&str, &str, bool, &str)]) {
     for (to, packet, is_allowed, why) in rows {
         let target = format!("/v1/network-trace?from=web&to={to}&packet={packet}");
         let trace = city.get("member", &target).await.ok();
@@ -77,7 +77,7 @@ async fn assert_traces(city: &City, rows: &[(&str, &str, bool, &str)]) {
     }
 }
 
-async fn change(city: &City, project: &str, body: Value) -> Reply {
+async fn change(city: &FakeCity, project: &str, body: Value) -> Reply {
     city.by("admin", Method::PATCH, &format!("/v1/network-egress?project={project}")).json(body).send().await
 }
 
@@ -123,14 +123,14 @@ async fn trace_says_blocked_for_what_the_servers_drop_and_follows_allowances() {
 
 #[tokio::test]
 async fn an_upgraded_city_recommends_join_approval_until_an_administrator_decides() {
-    let is_recommended = async |city: &City| {
+    let is_recommended = async |city: &FakeCity| {
         city.get("admin", "/v1/status").await.ok()["notes"].to_string().contains("scpctl node approval on")
     };
-    let new = City::risen().await;
+    let new = FakeCity::risen().await;
     assert_eq!(new.get("operator", "/v1/join-approval").await.ok()["required"], true);
     assert!(!is_recommended(&new).await);
 
-    let upgraded = City::new().await;
+    let upgraded = FakeCity::new().await;
     for level in [scp_model::Level::RESOURCES, scp_model::Level::THIRD] {
         upgraded.cluster.state.lock().expect("no panic").rise_to(level);
     }

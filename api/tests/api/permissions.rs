@@ -12,7 +12,7 @@ use tower::ServiceExt;
 use crate::{
     ask::Ask,
     cities::{OTHER_CITY, TREATY, change_treaty, partners},
-    city::City,
+    city::FakeCity,
 };
 
 const USERS: [&str; 8] =
@@ -65,7 +65,7 @@ impl Row {
             && path.split('/').zip(route.split('/')).all(|(ours, its)| ours == its || its.starts_with('{'))
     }
 
-    fn by<'a>(&self, city: &'a City, user: Option<&str>) -> Ask<'a> {
+    fn by<'a>(&self, city: &'a FakeCity, user: Option<&str>) -> Ask<'a> {
         let ask = match user {
             Some(user) => city.by(user, self.method.clone(), &self.target),
             None => city.ask(self.method.clone(), &self.target),
@@ -88,7 +88,7 @@ impl Row {
         (!is_right).then(|| format!("{} by {who}: {status} {text:.300}", self.line))
     }
 
-    async fn wrong_at_home(&self, city: &City) -> Vec<String> {
+    async fn wrong_at_home(&self, city: &FakeCity) -> Vec<String> {
         let (before, mut wrong) = (city.cluster.snapshot(), Vec::new());
         let audited = city.cluster.audit.lock().expect("no panic").len();
         for (user, may) in USERS.into_iter().map(Some).chain([None]).zip(&self.may) {
@@ -106,7 +106,7 @@ impl Row {
         wrong
     }
 
-    async fn wrong_from_abroad(&self, abroad: &City, city: &City) -> Vec<String> {
+    async fn wrong_from_abroad(&self, abroad: &FakeCity, city: &FakeCity) -> Vec<String> {
         let mut wrong = Vec::new();
         let ask = |user| self.by(abroad, Some(user)).header(v1::CITY, OTHER_CITY);
         for (user, may) in USERS.into_iter().zip(&self.may[USERS.len() + 1..]) {
@@ -166,7 +166,7 @@ async fn no_change_is_taken_from_a_city_that_passes_one_on() {
 
 #[tokio::test]
 async fn every_route_has_a_row() {
-    let document = City::new().await.get("nobody", "/v1/openapi.json").await.ok();
+    let document = FakeCity::new().await.get("nobody", "/v1/openapi.json").await.ok();
     let table = table();
     for (route, methods) in document["paths"].as_object().expect("routes") {
         for method in methods.as_object().expect("methods").keys() {

@@ -6,10 +6,10 @@ use axum::http::Method;
 use scp_api::server::Options;
 use serde_json::json;
 
-use crate::city::{CHEAP, City, Fault};
+use crate::city::{CHEAP, FakeCity, Fault};
 
 async fn failing(fault: Fault) -> crate::ask::Reply {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.cluster.fail_next(fault);
     city.post("admin", "/v1/departments", json!({ "name": "culture" })).await
 }
@@ -27,7 +27,7 @@ async fn what_the_cluster_cannot_do_is_told_with_a_remedy() {
 
 #[tokio::test]
 async fn a_panic_is_an_answer_and_the_next_request_works() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.cluster.fail_next(Fault::Panic);
     let problem =
         city.post("admin", "/v1/departments", json!({ "name": "culture" })).await.problem("internal");
@@ -49,7 +49,7 @@ async fn too_many_requests_at_once_are_turned_away_and_health_is_still_told() {
         request_timeout: Duration::from_secs(600),
         ..Options::default()
     };
-    let city = City::with(options).await;
+    let city = FakeCity::with(options).await;
     city.cluster.fail_next(Fault::Hang);
     let hanging = city.by("admin", Method::POST, "/v1/departments").json(json!({ "name": "culture" })).send();
     let mut hanging = Box::pin(hanging);
@@ -72,7 +72,7 @@ async fn too_many_requests_at_once_are_turned_away_and_health_is_still_told() {
 
 #[tokio::test]
 async fn answers_say_which_state_they_are_from() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let fresh = city.get("admin", "/v1/vms").await;
     let index = city.cluster.snapshot().index.to_string();
     assert_eq!(fresh.headers["x-scp-applied-index"], index.as_str());

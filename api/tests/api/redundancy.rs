@@ -13,7 +13,7 @@ use scp_model::{
 use serde_json::{Value, json};
 
 use crate::{
-    city::City,
+    city::FakeCity,
     status::{answers, is_silent, stale, three},
 };
 
@@ -21,12 +21,12 @@ const HEALTHY: &str = "Healthy. Survives any 1 node. 3 nodes, 3 voters.";
 const EXPOSED: &str =
     "Works, with 1 warning. Not all data would survive the loss of a node. 3 nodes, 3 voters.";
 
-pub async fn create(city: &City, path: &str, body: Value) -> ResourceId {
+pub async fn create(city: &FakeCity, path: &str, body: Value) -> ResourceId {
     let created = city.post("member", path, body).await.ok();
     created["id"].as_str().and_then(|id| id.parse().ok()).expect("an id")
 }
 
-pub async fn warning(city: &City, id: &str) -> Value {
+pub async fn warning(city: &FakeCity, id: &str) -> Value {
     let status = city.get("admin", "/v1/status").await.ok();
     let found = status["warnings"].as_array().expect("warnings").iter().find(|it| it["id"] == id);
     found.unwrap_or_else(|| panic!("{id} is not in {status}")).clone()
@@ -110,7 +110,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
 }
 
 /// A city of three in which each server has a share, and a project has a key.
-pub(crate) async fn encrypted() -> (City, [NodeId; 3]) {
+pub(crate) async fn encrypted() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
     let city = city.rise();
     crate::disks::allow_exports(&city);

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 #[tokio::test]
 async fn rules_that_data_would_break_are_refused_with_the_list_or_wait_for_the_move() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("scans").await;
     let rules = "/v1/projects/default/data-rules";
     let before = city.get("reader", rules).await.ok();
@@ -30,7 +30,7 @@ async fn rules_that_data_would_break_are_refused_with_the_list_or_wait_for_the_m
 
 #[tokio::test]
 async fn everybody_sees_where_their_own_data_is() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("scans").await;
     let kinds = async |user: &str| {
         let said = city.get(user, "/v1/where").await.ok();
@@ -51,7 +51,7 @@ async fn everybody_sees_where_their_own_data_is() {
 
 #[tokio::test]
 async fn an_administrator_knows_the_law_of_a_country_better() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     assert_eq!(city.get("auditor", "/v1/legal-bases").await.ok()["items"][0]["basis"], "eea");
     let set = city.put("admin", "/v1/legal-bases/GB", json!({ "basis": "none" })).await.ok();
     assert_eq!((&set["basis"], &set["is_set"]), (&json!("none"), &json!(true)));
@@ -63,7 +63,7 @@ async fn an_administrator_knows_the_law_of_a_country_better() {
 
 #[tokio::test]
 async fn status_and_where_warn_from_90_days_before_a_decision_ends() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("scans").await;
     let rules = json!({ "classes": ["personal"], "policy": ["personal:eea,adequacy"] });
     city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    city::{City, DEFAULT, Fault},
+    city::{DEFAULT, FakeCity, Fault},
     wire::Served,
 };
 
@@ -32,7 +32,7 @@ enum Revocation {
 }
 
 impl Revocation {
-    async fn execute(self, city: &City) {
+    async fn execute(self, city: &FakeCity) {
         let grant = "/v1/users/member/grants/default";
         match self {
             Self::Token => city.delete("member", "/v1/api-tokens/ci").await.ok(),
@@ -53,7 +53,7 @@ impl Revocation {
 }
 
 async fn furnished() -> Served {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.place(&city.vm("web").await);
     let (node, reports) = (city.cluster.node, vec![Report::Engines([(Engine::Mysql, "10".into())].into())]);
     city.cluster
@@ -89,7 +89,7 @@ async fn tunnels(served: &Served, token: &str) -> Open {
     opened.map(read).into()
 }
 
-async fn streams(city: &City, token: &str) -> Open {
+async fn streams(city: &FakeCity, token: &str) -> Open {
     let bearer = format!("Bearer {token}");
     let mut open = Open::new();
     for (name, target) in
@@ -109,7 +109,7 @@ async fn streams(city: &City, token: &str) -> Open {
     open
 }
 
-async fn native(city: &City, token: &str) -> Open {
+async fn native(city: &FakeCity, token: &str) -> Open {
     let serve = || {
         let (ours, theirs) = tokio::io::duplex(64 << 10);
         let native = Arc::new(Native::new(city.cluster.clone()));

@@ -3,7 +3,7 @@
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 const ALL: [&str; 8] = ["admin", "operator", "auditor", "manager", "member", "reader", "stranger", "nobody"];
 
@@ -31,8 +31,8 @@ const READS: &[(&str, &[&str])] = &[
     ("/v1/vms/web/console-log", &["admin", "manager", "member"]),
 ];
 
-async fn furnished() -> (City, String) {
-    let city = City::new().await;
+async fn furnished() -> (FakeCity, String) {
+    let city = FakeCity::new().await;
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl";
     city.post("member", "/v1/keypairs", json!({ "name": "ana", "public_key": key })).await.ok();
     let vm = city.vm("web").await;

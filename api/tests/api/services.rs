@@ -17,22 +17,22 @@ use serde_json::json;
 
 use crate::{
     apps,
-    city::City,
+    city::FakeCity,
     redundancy::{create, warning},
     status::{is_silent, stale, three},
 };
 
-fn set_probes(city: &City, outcome: fn(&Target) -> Option<Outcome>) {
+fn set_probes(city: &FakeCity, outcome: fn(&Target) -> Option<Outcome>) {
     *city.cluster.probes.lock().expect("no panic") = outcome;
 }
 
-async fn assert_begins(city: &City, expected: &str) {
+async fn assert_begins(city: &FakeCity, expected: &str) {
     let sentence = stale(city).await.0;
     assert!(sentence.starts_with(expected), "{sentence}");
 }
 
 /// An application on the first node, with a database on the second.
-async fn shop() -> (City, [NodeId; 3]) {
+async fn shop() -> (FakeCity, [NodeId; 3]) {
     let (city, nodes) = three().await;
     let city = city.rise();
     apps::report(&city, Report::Engines([(Engine::Mysql, "10".into())].into()));
@@ -218,7 +218,7 @@ async fn a_share_is_reported_at_four_fifths_of_its_bytes_or_inodes() {
 
 #[tokio::test]
 async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let id = city.vm("web").await;
     city.place(&id);
     let vm: scp_model::VmId = id.parse().expect("an id");

@@ -22,7 +22,7 @@ use tokio_tungstenite::{
 
 use crate::{
     ask::Ask,
-    city::{City, Fault, PASSWORD},
+    city::{FakeCity, Fault, PASSWORD},
     wire::Served,
 };
 
@@ -35,7 +35,7 @@ struct Browser {
 }
 
 impl Browser {
-    async fn log_in(city: &City) -> Self {
+    async fn log_in(city: &FakeCity) -> Self {
         let login = json!({ "user": "member", "password": PASSWORD });
         let reply = city.ask(Method::POST, "/v1/session").json(login).send().await;
         let line = reply.headers["set-cookie"].to_str().expect("it is text").to_owned();
@@ -46,20 +46,20 @@ impl Browser {
         Self { cookie: cookie.to_owned(), csrf_token }
     }
 
-    fn ask<'a>(&self, city: &'a City, method: Method, target: &str) -> Ask<'a> {
+    fn ask<'a>(&self, city: &'a FakeCity, method: Method, target: &str) -> Ask<'a> {
         city.ask(method, target).header("host", HOST).header("cookie", &format!("a=1; {}", self.cookie))
     }
 
-    fn log_out<'a>(&self, city: &'a City) -> Ask<'a> {
+    fn log_out<'a>(&self, city: &'a FakeCity) -> Ask<'a> {
         self.ask(city, Method::DELETE, "/v1/session").header("x-csrf-token", &self.csrf_token)
     }
 
-    async fn is_logged_in(&self, city: &City) -> bool {
+    async fn is_logged_in(&self, city: &FakeCity) -> bool {
         self.ask(city, Method::GET, "/v1/whoami?consistency=stale").send().await.status.is_success()
     }
 
     /// Opens an event stream and a download, and returns tasks that end with them.
-    async fn streams(&self, city: &City) -> Vec<JoinHandle<()>> {
+    async fn streams(&self, city: &FakeCity) -> Vec<JoinHandle<()>> {
         let mut open = Vec::new();
         for target in ["/v1/events/watch?project=default", "/v1/volumes/endless/content"] {
             let response = self.ask(city, Method::GET, target).raw().await;
@@ -83,20 +83,20 @@ impl Browser {
     }
 }
 
-async fn furnished() -> City {
-    let city = City::risen().await;
+async fn furnished() -> FakeCity {
+    let city = FakeCity::risen().await;
     city.post("member", "/v1/volumes", json!({ "name": "endless", "size_mib": 10 })).await.ok();
     city
 }
 
 /// Another node's API over the same state.
-pub fn another_node(city: &City) -> City {
+pub fn another_node(city: &FakeCity) -> FakeCity {
     city.with_api(Api::new(city.cluster.clone(), Options::default()))
 }
 
 #[tokio::test]
 async fn a_masked_cookie_is_useless_without_its_browser_key() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let login = city.ask(Method::POST, "/v1/session").json(json!({ "user": "member", "password": PASSWORD }));
     let resumed = Browser::log_in(&city).await.ask(&city, Method::GET, "/v1/session");
     for request in [login, resumed] {
@@ -121,7 +121,7 @@ async fn a_masked_cookie_is_useless_without_its_browser_key() {
 
 #[tokio::test]
 async fn a_change_needs_the_sessions_own_csrf_token() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (browser, other) = (Browser::log_in(&city).await, Browser::log_in(&city).await);
     let session = browser.ask(&city, Method::GET, "/v1/session").send().await.ok();
     assert_eq!(session["csrf_token"], browser.csrf_token);
@@ -141,7 +141,7 @@ async fn a_change_needs_the_sessions_own_csrf_token() {
 
 #[tokio::test]
 async fn no_other_origin_uses_a_session_or_logs_in() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let browser = Browser::log_in(&city).await;
     for (header, value, status) in [
         ("origin", "https://10.0.0.1:8443", 200),
@@ -164,7 +164,7 @@ async fn no_other_origin_uses_a_session_or_logs_in() {
 
 #[tokio::test]
 async fn a_cookie_is_no_bearer_token_and_a_bearer_token_is_no_cookie() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let browser = Browser::log_in(&city).await;
     let (name, value) = browser.cookie.split_once('=').expect("a cookie");
     let whoami = |header, value: String| city.ask(Method::GET, "/v1/whoami").header(header, &value).send();
@@ -218,7 +218,7 @@ async fn without_a_quorum_a_logout_holds_here_and_reaches_the_other_nodes_later(
 
 #[tokio::test(start_paused = true)]
 async fn a_logout_without_a_quorum_survives_a_restart_of_its_node() {
-    let (city, dir) = (City::risen().await, tempfile::tempdir().unwrap());
+    let (city, dir) = (FakeCity::risen().await, tempfile::tempdir().unwrap());
     let (before, after) = (dir.path().join("before"), dir.path().join("after"));
     let start = |dir: &std::path::Path| {
         let options = Options { logouts_dir: Some(dir.to_owned()), ..Options::default() };
@@ -243,7 +243,7 @@ async fn a_logout_without_a_quorum_survives_a_restart_of_its_node() {
 
 #[tokio::test]
 async fn the_record_of_logouts_is_bounded_and_revives_no_session() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let browser = Browser::log_in(&city).await;
     browser.log_out(&city).send().await.ok();
     let user = UserId::from_u128(5);
@@ -262,7 +262,7 @@ async fn the_record_of_logouts_is_bounded_and_revives_no_session() {
 
 #[tokio::test]
 async fn a_serial_console_opens_for_the_consoles_origin_only_and_ends_with_the_logout() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.place(&city.vm("web").await);
     let served = Served::of(city).await;
     let browser = Browser::log_in(&served.city).await;

@@ -16,11 +16,11 @@ use scp_model::{
 };
 use serde_json::json;
 
-use crate::city::{CHEAP, City, profile};
+use crate::city::{CHEAP, FakeCity, profile};
 
 #[tokio::test]
 async fn a_city_of_one_server_says_what_it_lacks_in_a_sentence() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let status = city.get("admin", "/v1/status").await.ok();
     assert_eq!(status["sentence"], "Running, NOT highly available (1 of 3). Add two servers.");
     assert_eq!(
@@ -35,7 +35,7 @@ async fn a_city_of_one_server_says_what_it_lacks_in_a_sentence() {
 
 #[tokio::test]
 async fn a_node_that_is_down_is_a_warning_with_a_remedy() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let node = city.add_node("second");
     let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
     city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node, evidence }));
@@ -50,7 +50,7 @@ async fn a_node_that_is_down_is_a_warning_with_a_remedy() {
 
 #[tokio::test]
 async fn a_disk_that_fills_up_is_a_warning_in_time() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let capacity = city.cluster.snapshot().nodes.values().next().expect("a node").profile.capacity.disk_mib;
     let warned = async |free: u64| {
         *city.cluster.disk_mib_free.lock().expect("no panic") = Some(free);
@@ -63,8 +63,8 @@ async fn a_disk_that_fills_up_is_a_warning_in_time() {
 }
 
 /// A city of three voters, all reachable and healthy.
-pub async fn three() -> (City, [NodeId; 3]) {
-    let city = City::new().await;
+pub async fn three() -> (FakeCity, [NodeId; 3]) {
+    let city = FakeCity::new().await;
     let me = Consensus::node(&*city.cluster);
     let nodes = [me, city.add_node("second"), city.add_node("third")];
     city.cluster.set_voters(nodes.to_vec());
@@ -74,20 +74,20 @@ pub async fn three() -> (City, [NodeId; 3]) {
     (city, nodes)
 }
 
-pub fn answers(city: &City, node: NodeId, change: impl FnOnce(&mut Standing)) {
+pub fn answers(city: &FakeCity, node: NodeId, change: impl FnOnce(&mut Standing)) {
     let clock = Consensus::now(&*city.cluster);
     let mut standing = Standing { clock, current_ms_ago: Some(300), ..Standing::default() };
     change(&mut standing);
     city.cluster.contacts.lock().expect("no panic").insert(node, Contact::Answers(Some(standing)));
 }
 
-pub fn is_silent(city: &City, node: NodeId) {
+pub fn is_silent(city: &FakeCity, node: NodeId) {
     let since = Timestamp(Consensus::now(&*city.cluster).0 - 12_000);
     city.cluster.contacts.lock().expect("no panic").insert(node, Contact::Silent(Some(since)));
 }
 
 /// Reads the status as an operator, without a quorum check. Returns its summary and its warning codes.
-pub async fn stale(city: &City) -> (String, Vec<String>) {
+pub async fn stale(city: &FakeCity) -> (String, Vec<String>) {
     let status = city.get("operator", "/v1/status?consistency=stale").await.ok();
     let warnings = status["warnings"].as_array().expect("warnings");
     let codes = warnings.iter().map(|warning| warning["code"].as_str().expect("a code").to_owned());
@@ -183,7 +183,7 @@ async fn a_node_that_has_never_followed_since_its_start_is_told() {
 
 #[tokio::test]
 async fn a_warning_becomes_due_in_a_city_where_nothing_is_written() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     assert!(stale(&city).await.1.is_empty());
     city.cluster.advance_ms(31_000);
@@ -192,7 +192,7 @@ async fn a_warning_becomes_due_in_a_city_where_nothing_is_written() {
 
 #[tokio::test]
 async fn a_city_whose_time_is_ahead_of_its_clocks_says_so() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.cluster.now.fetch_sub(60 * 3_600_000, Ordering::Relaxed);
     let status = scp_api::server::seen_here(&*city.cluster).await.expect("it answers");
     assert!(status.warnings[0].message.starts_with("the city's time is 2 d ahead"), "{status:?}");
@@ -251,7 +251,7 @@ async fn a_drain_says_before_and_while_it_lasts_what_cannot_move() {
 
 #[tokio::test]
 async fn compute_that_is_wanted_off_is_no_warning_and_compute_that_failed_is_one() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let node = city.add_node("second");
     let becomes = |compute: Compute| {
         let profile = NodeProfile { compute, ..profile("second") };
@@ -274,7 +274,7 @@ async fn compute_that_is_wanted_off_is_no_warning_and_compute_that_failed_is_one
 
 #[tokio::test]
 async fn a_server_that_is_behind_is_named_with_what_it_holds_back_and_what_mends_it() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let node = city.add_node("second");
     let runs = |software: &str, protocol: u32| {
         let profile = NodeProfile { software: software.into(), protocol, ..profile("second") };
@@ -301,7 +301,7 @@ async fn a_server_that_is_behind_is_named_with_what_it_holds_back_and_what_mends
 
 #[tokio::test]
 async fn without_a_quorum_the_status_is_still_told_and_says_so() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.cluster.set_quorum(false);
     let reply = city.get("admin", "/v1/status").await;
     assert_eq!(reply.headers["x-scp-age-ms"], "7000");
@@ -313,7 +313,7 @@ async fn without_a_quorum_the_status_is_still_told_and_says_so() {
 
 #[tokio::test]
 async fn the_word_for_programs_and_the_sentence_for_people_say_the_same() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let second = city.add_node("second");
     let third = city.add_node("third");
     city.cluster.set_voters(vec![Consensus::node(&*city.cluster), second, third]);
@@ -343,7 +343,7 @@ async fn the_word_for_programs_and_the_sentence_for_people_say_the_same() {
 
 #[tokio::test]
 async fn what_the_city_promises_beyond_what_it_has_is_set_as_a_whole_and_shown_with_the_capacity() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let before = city.get("operator", "/v1/overcommit").await.ok();
     assert_eq!(before, json!({ "vcpus_percent": 400, "memory_percent": 100, "disk_percent": 100 }));
     let ratios = json!({ "vcpus_percent": 200, "memory_percent": 150, "disk_percent": 100 });
@@ -362,7 +362,7 @@ async fn what_the_city_promises_beyond_what_it_has_is_set_as_a_whole_and_shown_w
 
 #[tokio::test]
 async fn metrics_count_the_city_and_the_requests() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.vm("web").await;
     city.get("admin", "/v1/vms/none").await.problem("not_found");
     let text = String::from_utf8(city.get("operator", "/metrics").await.bytes.to_vec()).expect("it is text");
@@ -389,7 +389,8 @@ async fn metrics_count_the_city_and_the_requests() {
 
 #[tokio::test]
 async fn metrics_are_open_only_where_that_is_wanted() {
-    let city = City::with(Options { password_cost: CHEAP, open_metrics: true, ..Options::default() }).await;
+    let city =
+        FakeCity::with(Options { password_cost: CHEAP, open_metrics: true, ..Options::default() }).await;
     assert_eq!(city.ask(Method::GET, "/metrics").send().await.status, 200);
     let unlabelled = city.ask(Method::GET, "/nowhere/at/all").send().await;
     unlabelled.problem("route_unknown");

@@ -3,11 +3,11 @@
 use axum::http::{Method, StatusCode};
 use serde_json::json;
 
-use crate::city::{City, DEPARTMENT, PASSWORD};
+use crate::city::{DEPARTMENT, FakeCity, PASSWORD};
 
 #[tokio::test]
 async fn departments_come_and_go() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let made = city.post("admin", "/v1/departments", json!({ "name": "culture" })).await;
     assert_eq!(made.status, StatusCode::CREATED);
     assert!(made.headers.contains_key("x-scp-applied-index"));
@@ -22,7 +22,7 @@ async fn departments_come_and_go() {
 
 #[tokio::test]
 async fn projects_have_a_quota_that_changes_in_parts() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let body = json!({ "name": "museum", "quota": { "vms": 3 } });
     let made = city.post("admin", "/v1/projects", body).await.ok();
     assert_eq!((&made["quota"]["vms"], &made["quota"]["vcpus"]), (&json!(3), &json!(40)));
@@ -36,7 +36,7 @@ async fn projects_have_a_quota_that_changes_in_parts() {
 
 #[tokio::test]
 async fn usage_is_told_beside_the_quota_and_the_quota_holds() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.put("admin", "/v1/projects/default/quota", json!({ "vms": 1 })).await.ok();
     city.vm("web").await;
     let quota = city.get("reader", "/v1/projects/default/quota").await.ok();
@@ -52,7 +52,7 @@ async fn usage_is_told_beside_the_quota_and_the_quota_holds() {
 
 #[tokio::test]
 async fn users_come_log_in_and_go() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let grants = json!([{ "project": "default", "role": "member" }]);
     let body = json!({ "name": "ana", "password": PASSWORD, "city_roles": ["auditor"], "grants": grants });
     let made = city.post("admin", "/v1/users", body).await.ok();
@@ -74,7 +74,7 @@ async fn users_come_log_in_and_go() {
 
 #[tokio::test]
 async fn who_grants_roles_in_a_project_sees_no_more_of_a_user() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     let seen =
         city.put("manager", "/v1/users/stranger/grants/default", json!({ "role": "reader" })).await.ok();
     assert_eq!(

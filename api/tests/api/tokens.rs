@@ -3,7 +3,7 @@
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::{ask::Reply, city::City};
+use crate::{ask::Reply, city::FakeCity};
 
 /// The owner and the limits of the token for each column of the table.
 fn columns() -> Vec<(&'static str, Value)> {
@@ -50,20 +50,20 @@ fn body(path: &str) -> Value {
     }
 }
 
-async fn make(city: &City, user: &str, mut order: Value, name: &str) -> String {
+async fn make(city: &FakeCity, user: &str, mut order: Value, name: &str) -> String {
     order["name"] = json!(name);
     let made = city.post(user, "/v1/api-tokens", order).await.ok();
     made["token"].as_str().expect("a token").to_owned()
 }
 
-async fn with(city: &City, token: &str, method: Method, path: &str) -> Reply {
+async fn with(city: &FakeCity, token: &str, method: Method, path: &str) -> Reply {
     let ask = city.ask(method.clone(), path).header("authorization", &format!("Bearer {token}"));
     if method == Method::GET { ask.send().await } else { ask.json(body(path)).send().await }
 }
 
 #[tokio::test]
 async fn every_route_is_open_to_exactly_the_tokens_of_the_table() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let vm = city.vm("web").await;
     city.place(&vm);
     let mut tokens = Vec::new();
@@ -87,7 +87,7 @@ async fn every_route_is_open_to_exactly_the_tokens_of_the_table() {
 
 #[tokio::test]
 async fn a_token_is_told_once_and_revoked_alone() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let (first, second) =
         (make(&city, "member", json!({}), "ci").await, make(&city, "member", json!({}), "cron").await);
     let list = city.get("member", "/v1/api-tokens").await.ok();
@@ -111,7 +111,7 @@ async fn a_token_is_told_once_and_revoked_alone() {
 
 #[tokio::test]
 async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.vm("web").await;
     let token = make(&city, "member", json!({}), "ci").await;
     let status = async |method: Method, path: &str| with(&city, &token, method, path).await.status;
@@ -131,7 +131,7 @@ async fn a_token_may_what_its_owner_may_at_that_moment_and_ends_with_them() {
 
 #[tokio::test]
 async fn a_token_ends_by_itself_when_it_said_so() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let token = make(&city, "member", json!({ "lifetime_s": 60 }), "ci").await;
     with(&city, &token, Method::GET, "/v1/whoami").await.ok();
     city.cluster.advance_ms(60_000);
@@ -144,7 +144,7 @@ async fn a_token_ends_by_itself_when_it_said_so() {
 
 #[tokio::test]
 async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.vm("web").await;
     let token = make(&city, "member", json!({}), "ci").await;
     with(&city, &token, Method::POST, "/v1/vms/web/stop").await.ok();
@@ -173,7 +173,7 @@ async fn what_a_program_does_is_in_the_audit_log_with_the_name_of_its_token() {
 
 #[tokio::test]
 async fn root_on_a_server_makes_tokens_for_users() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let make = async |order: Value| city.ask(Method::POST, "/v1/api-tokens").json(order).local().send().await;
     assert_eq!(make(json!({ "name": "ci" })).await.invalid(), ["user"]);
     make(json!({ "name": "ci", "user": "member" })).await.ok();
@@ -181,7 +181,7 @@ async fn root_on_a_server_makes_tokens_for_users() {
 
 #[tokio::test]
 async fn status_warns_before_a_token_in_use_expires() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let token = make(&city, "admin", json!({ "lifetime_s": 90 * 86_400 }), "ci").await;
     for (days, is_due) in [(70, false), (10, true)] {
         city.cluster.advance_ms(days * 86_400_000);

@@ -7,24 +7,24 @@ use totp_lite::{Sha1, totp_custom};
 
 use crate::{
     ask::{Ask, Reply},
-    city::{City, PASSWORD},
+    city::{FakeCity, PASSWORD},
     sessions::another_node,
 };
 
 const ROUTE: &str = "/v1/users/member/totp";
 
-fn code(city: &City, secret: &str) -> String {
+fn code(city: &FakeCity, secret: &str) -> String {
     let secret = data_encoding::BASE32_NOPAD.decode(secret.as_bytes()).expect("it is base32");
     totp_custom::<Sha1>(30, 6, &secret, city.cluster.now().0 / 1000)
 }
 
-async fn enrolled() -> (City, String) {
+async fn enrolled() -> (FakeCity, String) {
     let (city, secret, _) = enrolled_with_codes().await;
     (city, secret)
 }
 
-async fn enrolled_with_codes() -> (City, String, Vec<String>) {
-    let city = City::risen().await;
+async fn enrolled_with_codes() -> (FakeCity, String, Vec<String>) {
+    let city = FakeCity::risen().await;
     let offer = city.by("member", Method::POST, ROUTE).send().await.ok();
     let secret = offer["secret"].as_str().expect("a secret").to_owned();
     assert_eq!(offer["uri"], format!("otpauth://totp/porto:member?secret={secret}&issuer=porto"));
@@ -36,7 +36,7 @@ async fn enrolled_with_codes() -> (City, String, Vec<String>) {
     (city, secret, serde_json::from_value(user["recovery_codes"].clone()).expect("a list of codes"))
 }
 
-async fn log_in(city: &City, route: &str, password: &str, code: Option<&str>) -> Reply {
+async fn log_in(city: &FakeCity, route: &str, password: &str, code: Option<&str>) -> Reply {
     city.ask(Method::POST, route)
         .json(json!({ "user": "member", "password": password, "code": code }))
         .send()
@@ -45,7 +45,7 @@ async fn log_in(city: &City, route: &str, password: &str, code: Option<&str>) ->
 
 #[tokio::test]
 async fn enabling_needs_the_password_a_matching_code_and_a_login() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let secret = "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ";
     let right = json!({ "secret": secret, "code": code(&city, secret), "password": PASSWORD });
     for field in ["secret", "code", "password"] {
@@ -96,7 +96,7 @@ async fn neither_the_right_password_nor_another_node_lifts_the_delay_after_wrong
     log_in(&city, "/v1/session", PASSWORD, Some(&code)).await.ok();
 }
 
-fn with_token<'a>(city: &'a City, login: &Value, method: Method, target: &str) -> Ask<'a> {
+fn with_token<'a>(city: &'a FakeCity, login: &Value, method: Method, target: &str) -> Ask<'a> {
     let bearer = format!("Bearer {}", login["token"].as_str().expect("a token"));
     city.ask(method, target).header("authorization", &bearer)
 }
@@ -129,7 +129,7 @@ async fn a_change_of_the_second_factor_needs_a_recent_login_with_it() {
 
 #[tokio::test]
 async fn where_it_is_required_a_login_without_a_second_factor_can_only_enable_one() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let required = json!({ "requires_second_factor": true });
     city.ask(Method::PATCH, "/v1/settings").local().json(required).send().await.ok();
     city.get("member", "/v1/vms").await.problem("second_factor_required");
@@ -146,7 +146,7 @@ async fn where_it_is_required_a_login_without_a_second_factor_can_only_enable_on
 
 #[tokio::test]
 async fn enabling_a_user_revives_no_login() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     for is_enabled in [false, true] {
         city.cluster.advance_ms(1000);
         city.by("admin", Method::PATCH, "/v1/users/member")

@@ -3,20 +3,20 @@
 use scp_model::Level;
 use serde_json::{Value, json};
 
-use crate::city::City;
+use crate::city::FakeCity;
 
-async fn volume(city: &City) -> String {
+async fn volume(city: &FakeCity) -> String {
     let made = city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10 })).await.ok();
     made["id"].as_str().expect("an id").to_owned()
 }
 
-async fn trash(city: &City) -> Value {
+async fn trash(city: &FakeCity) -> Value {
     city.get("member", "/v1/trash").await.ok()["items"].clone()
 }
 
 #[tokio::test]
 async fn below_the_third_level_a_deletion_is_final_and_no_trash_is_promised() {
-    let city = City::new().await;
+    let city = FakeCity::new().await;
     city.cluster.state.lock().expect("no panic").rise_to(Level::RESOURCES);
     volume(&city).await;
     let settings = city.get("member", "/v1/projects/default/trash-settings").await.ok();
@@ -28,7 +28,7 @@ async fn below_the_third_level_a_deletion_is_final_and_no_trash_is_promised() {
 
 #[tokio::test]
 async fn an_entry_is_reached_only_through_the_trash() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let id = volume(&city).await;
     city.delete("member", "/v1/volumes/data").await.ok();
     for path in [format!("/v1/volumes/{id}"), format!("/v1/volumes/{id}/content")] {
@@ -56,7 +56,7 @@ async fn an_entry_is_reached_only_through_the_trash() {
 
 #[tokio::test]
 async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
-    let state = City::risen().await.cluster.snapshot();
+    let state = FakeCity::risen().await.cluster.snapshot();
     let node = state.nodes.values().next().expect("a node");
     let is_full = |percent_free: u64, heard_ms_ago| {
         let disk_mib_free = Some(node.profile.capacity.disk_mib * percent_free / 100);
@@ -68,7 +68,7 @@ async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
 
 #[tokio::test]
 async fn an_object_is_created_and_protected_in_one_commit() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("debian").await;
     let vm = json!({ "name": "deeds", "flavor": "small", "image": "debian" });
     for (path, body) in [("/v1/volumes", json!({ "name": "data", "size_mib": 10 })), ("/v1/vms", vm)] {

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     ask::Reply,
-    city::{City, PASSWORD},
+    city::{FakeCity, PASSWORD},
 };
 
 pub const RULE: &str = "/v1/two-person-rule?project=default";
@@ -22,8 +22,8 @@ const ERASE: &str = "/v1/projects/default/erase";
 const HOUR_MS: u64 = 3_600_000;
 
 /// The manager and the auditor approve for the project `default`, which has a VM.
-async fn guarded() -> City {
-    let city = City::risen().await;
+async fn guarded() -> FakeCity {
+    let city = FakeCity::risen().await;
     city.place(&city.vm("web").await);
     city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
     city
@@ -42,15 +42,15 @@ fn served(reply: Reply) {
     assert!(reply.status.is_success(), "{:?}", reply.bytes);
 }
 
-pub async fn approve(city: &City, user: &str, number: &str) -> Reply {
+pub async fn approve(city: &FakeCity, user: &str, number: &str) -> Reply {
     city.by(user, Method::POST, &format!("/v1/approvals/{number}/approve")).send().await
 }
 
-async fn erase(city: &City, user: &str) -> Reply {
+async fn erase(city: &FakeCity, user: &str) -> Reply {
     city.by(user, Method::POST, ERASE).send().await
 }
 
-async fn erasure(city: &City, user: &str) -> v1::ProjectErasure {
+async fn erasure(city: &FakeCity, user: &str) -> v1::ProjectErasure {
     serde_json::from_value(city.get(user, "/v1/erasures/default").await.ok()).expect("an erasure")
 }
 
@@ -170,7 +170,7 @@ async fn emergency_access_ends_and_the_project_is_warned_until_an_approver_close
 
 #[tokio::test]
 async fn a_certificate_calls_erased_only_what_a_server_has_confirmed() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let second = city.add_node("second");
     let (image, first) = (city.image("scans").await.parse().expect("an id"), city.cluster.node());
     let report = |node, report| {
@@ -209,7 +209,7 @@ async fn a_certificate_calls_erased_only_what_a_server_has_confirmed() {
 
 #[tokio::test]
 async fn a_manager_erases_backups_only_with_a_second_person() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let schedule = json!({ "name": "nightly", "project": "default", "folder": "/mnt/backup" });
     city.post("admin", "/v1/backup-schedules", schedule).await.ok();
     erase(&city, "manager").await.problem("forbidden");

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use crate::{
     ask::Reply,
-    city::{CHEAP, City},
+    city::{CHEAP, FakeCity},
     wire::Served,
 };
 
@@ -45,7 +45,7 @@ async fn cutting_proxy(listener: TcpListener, to: std::net::SocketAddr, after: u
 
 #[tokio::test]
 async fn an_upload_that_is_cut_twice_arrives_intact_and_resends_less_than_a_tenth() {
-    let (served, sent) = (Served::of(City::new().await).await, Arc::new(AtomicU64::new(0)));
+    let (served, sent) = (Served::of(FakeCity::new().await).await, Arc::new(AtomicU64::new(0)));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let client = served.client_at(listener.local_addr()).with_token(served.city.token("member"));
     tokio::spawn(cutting_proxy(listener, served.address, 13 << 20, sent.clone()));
@@ -62,20 +62,20 @@ async fn an_upload_that_is_cut_twice_arrives_intact_and_resends_less_than_a_tent
 }
 
 /// Sends the start of a file of nine bytes.
-async fn begin(city: &City, id: Uuid, start: &'static str) -> Reply {
+async fn begin(city: &FakeCity, id: Uuid, start: &'static str) -> Reply {
     let request = city.by("member", Method::PUT, &format!("/v1/images/{id}?name=disk"));
     let request = request.header(v1::UPLOAD_ID, &id.to_string()).header("content-length", "9");
     request.body("application/octet-stream", start).send().await
 }
 
-async fn resume(city: &City, user: &str, id: Uuid, offset: u64, rest: &'static str) -> Reply {
+async fn resume(city: &FakeCity, user: &str, id: Uuid, offset: u64, rest: &'static str) -> Reply {
     let request = city.by(user, Method::PATCH, &format!("/v1/uploads/{id}?offset={offset}"));
     request.body("application/octet-stream", rest).send().await
 }
 
 #[tokio::test]
 async fn only_its_client_resumes_an_upload_and_never_with_a_gap() {
-    let (city, id) = (City::new().await, Uuid::now_v7());
+    let (city, id) = (FakeCity::new().await, Uuid::now_v7());
     begin(&city, id, "lies").await.problem("slow_body");
     resume(&city, "member", id, 4, " disk").await.problem("bad_content");
 
@@ -89,7 +89,7 @@ async fn only_its_client_resumes_an_upload_and_never_with_a_gap() {
 
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_upload_gives_way_to_a_new_one_and_expires() {
-    let city = City::with(Options { password_cost: CHEAP, uploads_max: 1, ..Options::default() }).await;
+    let city = FakeCity::with(Options { password_cost: CHEAP, uploads_max: 1, ..Options::default() }).await;
     let [first, second] = [Uuid::now_v7(), Uuid::now_v7()];
     begin(&city, first, "some").await.problem("slow_body");
     begin(&city, second, "some").await.problem("overloaded");

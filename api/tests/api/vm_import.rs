@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use crate::city::City;
+use crate::city::FakeCity;
 
 const DESCRIPTOR: &str = include_str!("../../../cli/tests/inputs/files/ovf/vmware.ovf");
 
@@ -16,7 +16,7 @@ fn order(name: &str, second_mib: u64) -> Value {
     json!({ "vm": vm, "disks": [{ "size_mib": 0, "image": "disk" }, { "size_mib": second_mib }] })
 }
 
-async fn volumes(city: &City) -> Vec<String> {
+async fn volumes(city: &FakeCity) -> Vec<String> {
     let list = city.get("member", "/v1/volumes").await.ok();
     let items = list["items"].as_array().expect("a list").iter();
     let mut names: Vec<String> = items.map(|it| it["name"].as_str().expect("a name").into()).collect();
@@ -26,7 +26,7 @@ async fn volumes(city: &City) -> Vec<String> {
 
 #[tokio::test]
 async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("disk").await;
     let key = Uuid::now_v7().to_string();
     let import = || city.by("member", Method::POST, "/v1/vm-imports").header("idempotency-key", &key);
@@ -45,7 +45,7 @@ async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
 
 #[tokio::test]
 async fn a_clone_needs_one_request_and_has_the_disks_of_its_source() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.vm("web").await;
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
     let vm = json!({ "name": "twin", "flavor": "small", "image": "" });
@@ -63,7 +63,7 @@ async fn a_clone_needs_one_request_and_has_the_disks_of_its_source() {
 
 #[tokio::test]
 async fn an_imported_vm_is_restored_from_the_trash() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("disk").await;
     let imported = city.post("member", "/v1/vm-imports", order("payroll", 8)).await.ok();
     city.delete("member", "/v1/vms/payroll").await.ok();
@@ -82,7 +82,7 @@ async fn an_imported_vm_is_restored_from_the_trash() {
 
 #[tokio::test]
 async fn a_restore_takes_all_remaining_disks_or_none() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let mut order = order("tax", 1);
     order["disks"] = json!(vec![json!({ "size_mib": 8 }); 4]);
     city.post("member", "/v1/vm-imports", order).await.ok();
@@ -103,7 +103,7 @@ async fn a_restore_takes_all_remaining_disks_or_none() {
 
 #[tokio::test]
 async fn the_volumes_are_in_the_order_of_the_disks() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let mut order = order("tax", 1);
     order["disks"] = json!(vec![json!({ "size_mib": 1 }); 6]);
     let imported = city.post("member", "/v1/vm-imports", order).await.ok();
@@ -128,7 +128,7 @@ async fn only_an_image_that_was_uploaded_for_an_import_is_deleted() {
 
 #[tokio::test]
 async fn a_descriptor_in_utf16_with_accents_and_a_blank_first_disk_gives_a_usable_vm() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let text =
         DESCRIPTOR.replace("Payroll &amp; tax", "Gestão de Águas").replace(r#"ovf:fileRef="file1""#, "");
     let bytes: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -140,7 +140,7 @@ async fn a_descriptor_in_utf16_with_accents_and_a_blank_first_disk_gives_a_usabl
 
 #[tokio::test]
 async fn a_dry_run_finds_taken_names_and_addresses_and_a_small_quota_and_creates_nothing() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("disk").await;
     let dry_run = |mut order: Value| {
         order["dry_run"] = json!(true);
@@ -159,7 +159,7 @@ async fn a_dry_run_finds_taken_names_and_addresses_and_a_small_quota_and_creates
 
 #[tokio::test]
 async fn a_refused_volume_takes_the_earlier_ones_with_it() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     city.image("disk").await;
     city.post("member", "/v1/volumes", json!({ "name": "Payroll-disk2", "size_mib": 1 })).await.ok();
     city.post("member", "/v1/vm-imports", order("payroll", 8)).await.problem("name_taken");
@@ -168,7 +168,7 @@ async fn a_refused_volume_takes_the_earlier_ones_with_it() {
 
 #[tokio::test]
 async fn a_descriptor_and_an_upload_are_checked_against_their_digests() {
-    let city = City::risen().await;
+    let city = FakeCity::risen().await;
     let hex = |bytes: &str| HEXLOWER.encode(&Sha256::digest(bytes));
     let manifest = format!("SHA256(a.ovf)= {}\nSHA256(boot.vmdk)= {}\n", hex(DESCRIPTOR), hex("some disk"));
     let read = |text: &str| {

@@ -22,7 +22,7 @@ use tokio::{
     sync::oneshot,
 };
 
-use crate::city::{CHEAP, City, Fault, PASSWORD};
+use crate::city::{CHEAP, FakeCity, Fault, PASSWORD};
 
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -57,7 +57,7 @@ impl Authority {
 
 /// A listening city; it stops when this is dropped.
 pub struct Served {
-    pub city: City,
+    pub city: FakeCity,
     authority: Authority,
     pub address: SocketAddr,
     _stop: oneshot::Sender<()>,
@@ -65,10 +65,10 @@ pub struct Served {
 
 impl Served {
     async fn new() -> Self {
-        Self::of(City::new().await).await
+        Self::of(FakeCity::new().await).await
     }
 
-    pub async fn of(city: City) -> Self {
+    pub async fn of(city: FakeCity) -> Self {
         let authority = Authority::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -344,7 +344,7 @@ struct Node {
 }
 
 impl Node {
-    fn start(city: &City, authority: &Authority) -> Self {
+    fn start(city: &FakeCity, authority: &Authority) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime");
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -364,14 +364,14 @@ impl Node {
 }
 
 /// A client that tries these nodes in order.
-fn client_of(nodes: [&Node; 2], city: &City, authority: &Authority, user: &str) -> Client {
+fn client_of(nodes: [&Node; 2], city: &FakeCity, authority: &Authority, user: &str) -> Client {
     let addresses = nodes.map(|node| node.address.to_string());
     Client::https(addresses, &authority.issuer.pem()).expect("a certificate").with_token(city.token(user))
 }
 
 #[tokio::test]
 async fn a_watch_goes_on_when_its_node_stops() {
-    let (city, authority) = (City::new().await, Authority::new());
+    let (city, authority) = (FakeCity::new().await, Authority::new());
     let (first, second) = (Node::start(&city, &authority), Node::start(&city, &authority));
     let client = client_of([&first, &second], &city, &authority, "member");
     let vm = city.vm("web").await;
@@ -393,7 +393,7 @@ async fn a_watch_goes_on_when_its_node_stops() {
 
 #[tokio::test]
 async fn a_node_that_dies_between_the_write_and_its_answer_doubles_nothing() {
-    let (city, authority) = (City::new().await, Authority::new());
+    let (city, authority) = (FakeCity::new().await, Authority::new());
     let (first, second) = (Node::start(&city, &authority), Node::start(&city, &authority));
     let client = client_of([&first, &second], &city, &authority, "member");
     city.image("debian").await;
@@ -420,7 +420,7 @@ async fn a_node_that_dies_between_the_write_and_its_answer_doubles_nothing() {
 
 #[tokio::test]
 async fn root_on_the_server_needs_no_token() {
-    let city = City::with(Options { password_cost: CHEAP, ..Options::default() }).await;
+    let city = FakeCity::with(Options { password_cost: CHEAP, ..Options::default() }).await;
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("scpd.sock");
     let listener = UnixListener::bind(&path).expect("a socket");

@@ -30,13 +30,13 @@ use super::TestHome;
 pub const PASSWORD: &str = "correct horse battery staple";
 const CHEAP: PasswordCost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
 
-pub struct City {
+pub struct ServedFakeCity {
     pub address: String,
     pub ca: String,
     pub cluster: Arc<TestCluster>,
 }
 
-impl City {
+impl ServedFakeCity {
     /// Begins the city and serves it to the end of the process, on a free port and on the place's socket.
     pub fn begin(place: &TestHome) -> Self {
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -20,7 +20,7 @@ use tokio::{
 
 const ZONES: u64 = 4;
 
-pub(super) struct City {
+pub(super) struct SyntheticCity {
     pub(super) state: State,
     /// In the order of their joining.
     pub(super) nodes: Vec<NodeId>,
@@ -52,7 +52,7 @@ fn admission(number: u64) -> AdmitNode {
     AdmitNode { token, secret_digest, node: node_id_of(&public_key), public_key, profile }
 }
 
-impl City {
+impl SyntheticCity {
     pub(super) fn new(count: u64) -> Self {
         let first = admission(0);
         let nodes = vec![first.node];

@@ -229,7 +229,7 @@ struct Curve {
 impl Curve {
     fn new(plan: Plan) -> Self {
         let mut rng = SplitMix::new(plan.seed);
-        let city = city::City::new(plan.members as u64);
+        let city = city::SyntheticCity::new(plan.members as u64);
         let nodes = city.nodes.clone();
         let seats = city.state.nodes.values();
         let seats =

@@ -13,14 +13,14 @@ use super::{
     perform,
 };
 use crate::{
-    city::City,
+    city::FakeCity,
     two_people::{RULE, approve, opened},
 };
 
 const DRY_RUN: &str = "/v1/operations?dry_run=true";
 
-async fn with_database() -> City {
-    add_services(City::risen().await, &FakeJobs::new(1)).await
+async fn with_database() -> FakeCity {
+    add_services(FakeCity::risen().await, &FakeJobs::new(1)).await
 }
 
 fn export() -> Value {

@@ -26,7 +26,7 @@ use super::{
     },
 };
 use crate::{
-    city::{City, TestCluster},
+    city::{FakeCity, TestCluster},
     cluster::Intercepted,
 };
 
@@ -160,7 +160,7 @@ struct Baseline {
 }
 
 impl Baseline {
-    async fn new(city: &City, kind: Kind) -> Self {
+    async fn new(city: &FakeCity, kind: Kind) -> Self {
         let ((kind, result, count), before) = (kind, footprint(&city.cluster, &FakeJobs::new(1)));
         let request = Request::prepare(city, kind).await;
         request.start(city).await;
@@ -177,7 +177,7 @@ impl Baseline {
         Self { request, started, before, complete, steps }
     }
 
-    async fn check(&self, city: &City, step: usize, trouble: Trouble) {
+    async fn check(&self, city: &FakeCity, step: usize, trouble: Trouble) {
         let (kind, mut run) = (self.request.kind, Run::new(&self.started));
         let held = run.pass(step).await.expect("every run has the same steps");
         // A claim is repeated after any error, and notes are optional. A question to another city needs its audit entry.

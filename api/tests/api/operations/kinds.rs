@@ -24,7 +24,7 @@ use crate::{
     apps::{package, report},
     ask::Ask,
     cities::partners,
-    city::{City, DEFAULT, name},
+    city::{DEFAULT, FakeCity, name},
     packages::with_ready_databases,
     redundancy::create,
 };
@@ -69,7 +69,7 @@ pub const WORKFLOWS: [Kind; 17] = [
 ];
 
 /// A city with a partner, a VM with two disks, and backups of them.
-pub async fn city() -> City {
+pub async fn city() -> FakeCity {
     let (city, _) = partners().await;
     let vm = city.vm("web").await.parse().expect("an id");
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
@@ -91,7 +91,7 @@ pub async fn city() -> City {
 }
 
 /// Adds what workflows need: jobs, the share `files`, and the database `ledger` with a primary and a backup.
-pub async fn add_services(city: City, jobs: &FakeJobs) -> City {
+pub async fn add_services(city: FakeCity, jobs: &FakeJobs) -> FakeCity {
     let runtimes = [(Runtime::Static, "1".into())].into();
     report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true, ..AppSupport::default() }));
     report(&city, Report::Engines([(Engine::Mysql, "10.11.6".into())].into()));
@@ -112,7 +112,7 @@ pub async fn add_services(city: City, jobs: &FakeJobs) -> City {
 }
 
 /// Adds the stopped, persistent application `shop`, with a snapshot of its live release.
-pub async fn add_revertible_app(city: &City) {
+pub async fn add_revertible_app(city: &FakeCity) {
     city.cluster.allow_snapshots();
     let settings = json!({ "running": false, "persistent_share": "files" });
     crate::apps::push(city, "member", "shop", settings).await.ok();
@@ -148,7 +148,7 @@ pub fn with_working_services(state: &mut State, node: NodeId) {
 }
 
 /// Uploads a file as the member, and returns its id.
-pub async fn upload(city: &City, text: &str) -> String {
+pub async fn upload(city: &FakeCity, text: &str) -> String {
     let id = Uuid::new_v4().to_string();
     let put = city.by("member", Method::PUT, &format!("/v1/files/{id}"));
     let put = put.header("content-length", &text.len().to_string());
@@ -161,7 +161,7 @@ pub fn login() -> Value {
 }
 
 /// A push with a new database, its dump and a new share.
-async fn push(city: &City) -> Value {
+async fn push(city: &FakeCity) -> Value {
     let (package, dump) = (package(city, "member").await, upload(city, ROW).await);
     let mount = json!({ "path": "uploads", "share": "result-files" });
     json!({
@@ -173,7 +173,7 @@ async fn push(city: &City) -> Value {
 }
 
 /// The import of an export with a protected share and a database.
-async fn project_import(city: &City) -> Value {
+async fn project_import(city: &FakeCity) -> Value {
     let project = city.get("member", "/v1/projects/default").await.ok();
     let mut share = city.get("member", "/v1/volumes/files").await.ok();
     let mut database = city.get("member", "/v1/databases/ledger").await.ok();
@@ -197,7 +197,7 @@ async fn project_import(city: &City) -> Value {
 }
 
 /// Two servers, each with a new volume.
-async fn servers(city: &City) -> Value {
+async fn servers(city: &FakeCity) -> Value {
     let image = city.get("member", "/v1/images/debian").await.ok();
     let blank = json!({ "source_type": "blank", "destination_type": "volume", "volume_size": 1 });
     json!({ "server": {
@@ -216,7 +216,7 @@ pub struct Request {
 
 impl Request {
     /// Builds the request for a kind of operation, and uploads its files.
-    pub async fn prepare(city: &City, kind: &'static str) -> Self {
+    pub async fn prepare(city: &FakeCity, kind: &'static str) -> Self {
         let kind = kind.strip_prefix("instant ").inspect(|_| city.cluster.allow_snapshots()).unwrap_or(kind);
         let backup = format!("nightly:{BACKUP}");
         let to = |target: &str, body: Value| Self { kind, target: target.into(), body };
@@ -289,7 +289,7 @@ impl Request {
         self.kind.starts_with("openstack")
     }
 
-    pub fn ask<'a>(&self, city: &'a City) -> Ask<'a> {
+    pub fn ask<'a>(&self, city: &'a FakeCity) -> Ask<'a> {
         let user = if matches!(self.kind, "node_restart" | "city_upgrade" | "city_recovery") {
             "admin"
         } else {
@@ -303,7 +303,7 @@ impl Request {
     }
 
     /// Starts the operation, and does not wait for it.
-    pub async fn start(&self, city: &City) {
+    pub async fn start(&self, city: &FakeCity) {
         if self.kind == "vault_restore" {
             super::backups::start_vault_restore(&city.cluster, "endless");
         } else if self.is_openstack() {
@@ -316,7 +316,7 @@ impl Request {
     }
 
     /// Sends the request again after its operation has succeeded.
-    pub async fn repeat(&self, city: &City) {
+    pub async fn repeat(&self, city: &FakeCity) {
         if !self.is_openstack() && self.kind != "vault_restore" {
             let reply = timeout(Duration::from_secs(10), self.ask(city).send()).await;
             let result = reply.expect("the work is not done again").ok();

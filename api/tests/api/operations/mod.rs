@@ -23,7 +23,7 @@ use self::{
     jobs::{FakeJobs, ROW},
     kinds::{COPIES, ID, Request, add_services, city, login, upload},
 };
-use crate::city::{City, Fault};
+use crate::city::{FakeCity, Fault};
 
 #[tokio::test(start_paused = true)]
 async fn a_city_in_the_middle_of_an_upgrade_does_the_same_work_in_the_request() {
@@ -62,7 +62,7 @@ async fn an_operation_shows_its_progress_holds_its_name_and_ends_with_its_actors
 }
 
 /// Runs a workflow, and returns its operation.
-async fn perform(city: &City, user: &str, request: Value) -> Value {
+async fn perform(city: &FakeCity, user: &str, request: Value) -> Value {
     let started = city.post(user, "/v1/operations", request).await.expect(202);
     sleep(Duration::from_secs(5)).await;
     city.get(user, &format!("/v1/operations/{}", started["id"].as_str().expect("an id"))).await.ok()
@@ -72,7 +72,7 @@ async fn perform(city: &City, user: &str, request: Value) -> Value {
 async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_any_offset() {
     let chunk = CHUNK_BYTES as usize;
     let jobs = FakeJobs::new(chunk / ROW.len() + 100);
-    let (city, dump) = (add_services(City::risen().await, &jobs).await, jobs.dump.as_bytes());
+    let (city, dump) = (add_services(FakeCity::risen().await, &jobs).await, jobs.dump.as_bytes());
     let import = |file: String| json!({ "dump_import": { "into": login(), "dump": { "file": file } } });
     let file = upload(&city, &jobs.dump).await;
     let foreign = perform(&city, "manager", import(file.clone())).await;
@@ -103,7 +103,7 @@ async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_
 #[tokio::test(start_paused = true)]
 async fn a_dump_needs_no_password_and_leaves_no_user() {
     let jobs = FakeJobs::new(1);
-    let city = add_services(City::risen().await, &jobs).await;
+    let city = add_services(FakeCity::risen().await, &jobs).await;
     city.cluster.seen_as.get_or_init(|| kinds::with_working_services);
     let before = city.get("member", "/v1/databases/ledger").await.ok();
     let (login, file) = (json!({ "name": "ledger" }), upload(&city, &jobs.dump).await);

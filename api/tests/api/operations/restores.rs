@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     apps::push,
-    city::{City, DEFAULT},
+    city::{DEFAULT, FakeCity},
     two_people::{RULE, approve, opened},
 };
 
@@ -36,8 +36,8 @@ fn working_once_published(state: &mut State, node: NodeId) {
 }
 
 /// A city with the stopped application `shop`, which has a live release, a share and a database.
-async fn with_shop() -> City {
-    let city = add_services(City::risen().await, &FakeJobs::new(1)).await;
+async fn with_shop() -> FakeCity {
+    let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
     let settings = json!({
         "running": false, "env": { "TOKEN": "s3cret" }, "add_routes": ["shop.example.org"],
         "cron": { "cleanup": { "schedule": "0 2 * * *", "command": "true" } },
@@ -57,20 +57,20 @@ async fn with_shop() -> City {
 }
 
 /// Runs a restore to its end, and returns its operation.
-async fn restore(city: &City, user: &str, request: Value) -> Value {
+async fn restore(city: &FakeCity, user: &str, request: Value) -> Value {
     let started = city.post(user, RESTORE, request).await.expect(202);
     sleep(Duration::from_secs(8)).await;
     city.get(user, &format!("/v1/operations/{}", started["id"].as_str().expect("an id"))).await.ok()
 }
 
-async fn approve_restore(city: &City, request: &Value) {
+async fn approve_restore(city: &FakeCity, request: &Value) {
     let number = opened(city.post("admin", RESTORE, request.clone()).await);
     for user in ["manager", "auditor"] {
         approve(city, user, &number).await.ok();
     }
 }
 
-fn settings(city: &City) -> Value {
+fn settings(city: &FakeCity) -> Value {
     json!(city.cluster.snapshot().saved_settings(DEFAULT))
 }
 
@@ -141,7 +141,7 @@ async fn a_deleted_project_returns_with_all_settings_and_its_two_person_rule_or_
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_proves_a_backup_once_whatever_the_quota_and_leaves_nothing() {
-    let (city, jobs) = (City::risen().await, FakeJobs::new(1));
+    let (city, jobs) = (FakeCity::risen().await, FakeJobs::new(1));
     city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10 })).await.ok();
     back_up(&city.cluster);
     city.cluster.state.lock().expect("no panic").tenancy.resource_quotas.insert((DEFAULT, Kind::Volume), 1);
@@ -165,7 +165,7 @@ async fn the_leader_proves_a_backup_once_whatever_the_quota_and_leaves_nothing()
 
 #[tokio::test(start_paused = true)]
 async fn an_erasure_cancels_the_copy_of_its_project() {
-    let city = add_services(City::risen().await, &FakeJobs::new(1)).await;
+    let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
     back_up(&city.cluster);
     let has_copy = || city.cluster.snapshot().tenancy.projects.values().any(|it| it.name.as_str() == "copy");
     // No task serves the volume fills, so the restore keeps waiting.

@@ -13,7 +13,7 @@ use scp_state::level::ROLLBACK_MS_MAX;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::city::{City, TestCluster};
+use crate::city::{FakeCity, TestCluster};
 
 fn status(phase: Phase) -> Status {
     Status { phase, version: "2".into(), needs_reboot: false, message: String::new() }
@@ -41,8 +41,8 @@ impl TestCluster {
 }
 
 /// Starts an upgrade of two servers. Returns the city, the server that is installing, and the operation's path.
-async fn installing() -> (City, NodeId, String) {
-    let city = City::risen().await;
+async fn installing() -> (FakeCity, NodeId, String) {
+    let city = FakeCity::risen().await;
     let second = city.add_node("second");
     let slow = Status { message: "slow".into(), ..status(Phase::Prepared) };
     city.cluster.packages().extend([(city.cluster.node, status(Phase::Prepared)), (second, slow)]);
@@ -51,14 +51,14 @@ async fn installing() -> (City, NodeId, String) {
     (city, second, path)
 }
 
-async fn start(city: &City) -> String {
+async fn start(city: &FakeCity) -> String {
     let started = city.post("admin", "/v1/upgrade", json!({})).await.expect(202);
     sleep(Duration::from_secs(5)).await;
     format!("/v1/operations/{}", started["id"].as_str().expect("an id"))
 }
 
 /// Returns the ended operation, and the phases of the second server and of the runner's.
-async fn finish(city: &City, second: NodeId, path: &str, outcome: Status) -> (Value, [Phase; 2]) {
+async fn finish(city: &FakeCity, second: NodeId, path: &str, outcome: Status) -> (Value, [Phase; 2]) {
     city.cluster.packages().insert(second, outcome);
     sleep(Duration::from_secs(620)).await;
     assert!(city.cluster.snapshot().nodes.values().all(|it| it.schedulable));
@@ -67,7 +67,7 @@ async fn finish(city: &City, second: NodeId, path: &str, outcome: Status) -> (Va
 }
 
 /// Whether the format level could rise after `after_ms`, if all servers had the next release.
-fn may_rise(city: &City, after_ms: u64) -> bool {
+fn may_rise(city: &FakeCity, after_ms: u64) -> bool {
     let mut state = city.cluster.snapshot();
     state.level = Level(0);
     state.level_within_reach(state.time.plus_ms(after_ms)).is_some()

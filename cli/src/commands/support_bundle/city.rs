@@ -98,7 +98,7 @@ pub async fn collect(client: &Client, deadline: Duration) -> (Vec<Item>, String)
         u64::MAX => "from a node that has had no quorum since it started".to_owned(),
         age_ms => format!("from one node, as of {} before", duration_ms(age_ms)),
     };
-    let city = City { client, deadline };
+    let city = ApiReader { client, deadline };
     let backups = v1::ServiceBackupsQuery::default();
     let others = join_all([
         city.item("nodes", NODES, all(|query| client.list_nodes(query))),
@@ -147,12 +147,12 @@ where
 }
 
 #[derive(Clone, Copy)]
-struct City<'a> {
+struct ApiReader<'a> {
     client: &'a Client,
     deadline: Duration,
 }
 
-impl<'a> City<'a> {
+impl<'a> ApiReader<'a> {
     fn item<T: Serialize + 'a>(
         self,
         name: &str,

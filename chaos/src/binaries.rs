@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-/// The directory that holds it.
+/// Returns this program's directory, which holds `scpd`.
 pub fn beside_us() -> Result<PathBuf> {
     let own = std::env::current_exe().context("this program does not know where it lies")?;
     let dir = own.parent().context("a program lies in a directory")?;
@@ -29,7 +29,7 @@ fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
     let mut command = Command::new(cargo);
     // An option may have chosen the target directory, and cargo does not hand options down.
     command.args(order).arg("--target-dir").arg(target).current_dir(env!("CARGO_MANIFEST_DIR"));
-    // What cargo told us of our own package. Build scripts look at it, and would compile TLS again each time.
+    // Cargo's variables for this package. Build scripts watch them, and would recompile TLS each time.
     let ours = |name: &OsString| {
         let name = name.to_string_lossy();
         name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
@@ -44,7 +44,7 @@ fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
     }
 }
 
-/// What cargo is told, so that `scpd` is built as what lies in `dir` was.
+/// Cargo's arguments for building `scpd` with the profile of the output directory `dir`.
 fn order(dir: &Path) -> Vec<&str> {
     let mut order = vec!["build", "--package", "scp-daemon", "--bin", "scpd"];
     match dir.file_name().and_then(|name| name.to_str()) {

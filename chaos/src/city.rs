@@ -25,7 +25,7 @@ use crate::{clocks::Clocks, delay::Delay, release::Programs, run, scenario::Scen
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const API_PORT: u16 = 8443;
 pub const MESH_PORT: u16 = 7600;
-/// Where clients are, among the servers' names and on their network.
+/// The name of the clients' host on the servers' network.
 pub const CLIENTS: &str = "clients";
 pub const CLIENTS_ADDRESS: &str = "10.77.0.1";
 
@@ -44,9 +44,9 @@ pub struct Testbed {
     pub programs: Programs,
     disk_mib: Option<u64>,
     is_encrypted: bool,
-    /// How VMs run, if any.
+    /// The accelerator setting for VMs.
     accelerator: &'static str,
-    /// Only in scenarios that move them: every look at the time costs a read of a file.
+    /// Fake clocks, only in scenarios that shift them: each clock reading costs a file read.
     pub clocks: Option<Clocks>,
     /// Servers of the city and their node ids.
     pub members: BTreeMap<String, String>,
@@ -118,7 +118,7 @@ impl Testbed {
         self.city.servers.end()
     }
 
-    /// Clients have an address of their own on the servers' bridge.
+    /// Gives the clients their own address on the servers' bridge.
     fn join_the_network(&self) -> Result<()> {
         let network = format!("scp-{}-net", self.servers.run.id);
         let words = ["-n", &network, "address", "add", &format!("{CLIENTS_ADDRESS}/24"), "dev", "br0"];
@@ -135,13 +135,13 @@ impl Testbed {
         Ok(format!("{}:{API_PORT}", self.server(name)?.address))
     }
 
-    /// Namespaces, data directory, `scpd`; waits for nothing.
+    /// Creates the server's namespaces and data directory and starts `scpd`, without waiting for it.
     pub fn switch_on(&mut self, name: &str) -> Result<()> {
         self.servers.get(name)?.start()?;
         if let Some(mib) = self.disk_mib {
             let mut mount = self.server(name)?.command("mount")?;
             scp_servers::run(mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", DATA_DIR]))?;
-            // Guests are judged by their console logs, which libvirt gives up at the first write that fails.
+            // Guests are checked by their console logs, which libvirt abandons after the first failed write.
             let mut mount = self.server(name)?.command("mount")?;
             scp_servers::run(mount.args([
                 "--mkdir",
@@ -165,7 +165,7 @@ impl Testbed {
             || (has_no_room_for_backups && is_about_backups)
     }
 
-    /// Of a data directory of limited size, up to that limit.
+    /// Resizes a size-limited data directory, up to its limit.
     pub fn resize_disk(&self, name: &str, mib: u64) -> Result<()> {
         let mib = mib.min(self.disk_mib.context("the city has no disk_mib")?);
         scp_servers::run(self.server(name)?.command("mount")?.args([
@@ -175,7 +175,7 @@ impl Testbed {
         ]))
     }
 
-    /// Waits until `scpd` answers its root.
+    /// Waits until `scpd` responds on its local socket.
     pub fn wait_for_scpd(&self, name: &str) -> Result<()> {
         self.wait_for_start(name, || self.ask_local(name))
     }
@@ -185,7 +185,7 @@ impl Testbed {
         let server = self.server(name)?;
         let mut command = server.command(self.programs.of(name))?;
         command.args(server.scpd_flags()).args(["--accelerator", self.accelerator]);
-        // Each request is in the history already.
+        // Do not log requests: the history has them.
         command.env("SCPD_LOG", "info,openraft=warn,scp_api::server::frame=warn,scp_server::frame=warn");
         if let Some(clocks) = &self.clocks {
             clocks.govern(name, &mut command)?;
@@ -193,7 +193,7 @@ impl Testbed {
         self.city.spawn(name, &mut command)
     }
 
-    /// From now on these servers' clocks are so many seconds ahead; of all members, the clients' too.
+    /// Sets the targets' clocks `seconds` ahead. If all members are targets, the clients' clock moves too.
     pub fn shift_clocks(&self, targets: &[String], seconds: i64) -> Result<()> {
         let clocks = self.clocks.as_ref().context("a scenario that moves clocks has them")?;
         if self.members.keys().all(|member| targets.contains(member)) {
@@ -202,7 +202,7 @@ impl Testbed {
         targets.iter().try_for_each(|name| clocks.shift(name, seconds))
     }
 
-    /// Its own local socket; connected to by path, so the network does not matter.
+    /// A client of the server's local socket, which network faults do not affect.
     pub fn local(&self, name: &str) -> Result<Client> {
         let client = Client::unix(self.server(name)?.path(SOCKET)?)?;
         Ok(client.with_deadline(ANSWER_WITHIN))
@@ -258,7 +258,7 @@ impl Testbed {
         Some(format!("{} is locked, or holds no share", lacking.node.name))
     }
 
-    /// Has a server join by way of any member.
+    /// Joins a server to the city through any member.
     pub fn join(&mut self, name: &str) -> Result<()> {
         let member = self.members.keys().next().context("there is no city to join")?.clone();
         let made = self.ask(&member, |client| async move {
@@ -276,7 +276,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// Says whether VMs may be placed on it.
+    /// Cordons or uncordons a node.
     pub fn set_cordoned(&mut self, name: &str, is_cordoned: bool) -> Result<()> {
         let node = self.members.get(name).with_context(|| format!("{name} is not in the city"))?;
         if is_cordoned {
@@ -287,12 +287,12 @@ impl Testbed {
         Ok(())
     }
 
-    /// What a node says of the city, without asking anyone else.
+    /// A node's local view of the city's status.
     pub fn status(&self, name: &str) -> Result<v1::Status> {
         self.ask(name, |client| async move { client.with_consistency(Consistency::Stale).status().await })
     }
 
-    /// The server that leads: what the node with the highest term says, if that is a member.
+    /// The leader according to the node with the highest term, if that leader is a member.
     pub fn leader(&self) -> Option<String> {
         let statuses = self.members.keys().filter(|name| self.is_alive(name));
         let statuses = statuses.filter_map(|name| self.status(name).ok());
@@ -301,7 +301,7 @@ impl Testbed {
         self.members.iter().find(|(_, member)| **member == id).map(|(name, _)| name.clone())
     }
 
-    /// Why the city is not as it should be with all its members; None: it is.
+    /// Why the city or one of its members is unhealthy; `None` if all are healthy.
     pub fn trouble(&self) -> Option<String> {
         let mut applied = BTreeMap::new();
         for name in self.members.keys() {
@@ -326,11 +326,11 @@ impl Testbed {
             return Some(trouble);
         }
         let (least, most) = (applied.values().min()?, applied.values().max()?);
-        // Nodes are asked one after the other, under load: what is applied meanwhile is no trouble.
+        // Nodes are queried in turn under load, so their applied indexes may differ a little.
         (most - least > APPLIED_APART_MAX).then(|| format!("applied indexes are {applied:?}"))
     }
 
-    /// Why a server's `scpd` ended last, if it said so.
+    /// The last fatal error that a server's `scpd` logged, if any.
     pub fn last_error(&self, name: &str) -> Option<String> {
         last_error(&self.log(name))
     }
@@ -344,8 +344,8 @@ fn last_error(log: &str) -> Option<String> {
     Some(lines.collect::<Vec<_>>().join(": "))
 }
 
-/// Warnings about what was asked for: servers without VMs or of two releases, what the earlier one made, and copies that were dealt with.
-/// Faults cause elections, and all servers load one disk.
+/// Warnings that scenarios provoke: servers without VMs, mixed releases, resources of the earlier release,
+/// and disk copies that were handled. Faults also cause elections, and all servers load one disk.
 const EXPECTED: [&str; 7] = [
     "mixed_releases",
     "no_compute",
@@ -359,7 +359,7 @@ const EXPECTED: [&str; 7] = [
 /// A node writes its daily backup only while this much of its disk is free.
 const BACKUP_RESERVE_MIB: u64 = 512;
 
-/// What a city under this crate's load applies while all its nodes are asked.
+/// Maximum number of entries that a city under load applies while all its nodes are queried.
 const APPLIED_APART_MAX: u64 = 2000;
 
 /// The problem with its reason and remedy, where there is one.

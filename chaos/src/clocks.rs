@@ -17,7 +17,7 @@ use std::{
 use anyhow::{Context, Result};
 use rustls::{pki_types::UnixTime, time_provider::TimeProvider};
 
-/// Where Debian's package `libfaketime` puts it.
+/// Path of the library in Debian's package `libfaketime`.
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
 /// All clocks of a run, that of the clients included.
@@ -28,7 +28,7 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Clocks that are right until they are moved; their files lie in `dir`.
+    /// Creates clocks without an offset, whose files are in `dir`.
     pub fn new(dir: &Path) -> Self {
         Self { dir: dir.into(), clients: Arc::default() }
     }
@@ -37,7 +37,7 @@ impl Clocks {
         self.dir.join(format!("{server}.clock"))
     }
 
-    /// Has a program that is not started yet follow the server's clock.
+    /// Makes `command` run with the server's clock.
     pub fn govern(&self, server: &str, command: &mut Command) -> Result<()> {
         let file = self.file(server);
         if !file.exists() {
@@ -48,22 +48,22 @@ impl Clocks {
         Ok(())
     }
 
-    /// From now on the server's clock is so many seconds ahead of this machine's.
+    /// Sets the server's clock `seconds` ahead of this machine's.
     pub fn shift(&self, server: &str, seconds: i64) -> Result<()> {
         let (file, new) = (self.file(server), self.file(&format!("{server}.new")));
-        // Never half a word: it is read at each look at the clock.
+        // Replace the file atomically: libfaketime reads it at each clock reading.
         fs::write(&new, format!("{seconds:+}\n"))
             .and_then(|()| fs::rename(&new, &file))
             .with_context(|| format!("{} cannot be written", file.display()))
     }
 
-    /// What clients judge certificates by.
+    /// The clock with which clients validate certificates.
     pub fn of_clients(&self) -> Arc<ClientClock> {
         self.clients.clone()
     }
 }
 
-/// The wall clock of those who use the city; it moves when all servers' clocks do.
+/// The clients' wall clock, which is shifted when all servers' clocks are.
 #[derive(Debug, Default)]
 pub struct ClientClock {
     ahead_s: AtomicI64,

@@ -13,7 +13,7 @@ use scp_servers::{pause, wait_until};
 
 use crate::city::{DATA_DIR, SOON, Testbed};
 
-/// So long the city is looked at while too few are there who know everything.
+/// How long to check that no leader is elected while too few up-to-date nodes run.
 const WITHOUT_LEADER: Duration = Duration::from_secs(4);
 
 /// A server's data directory on its disk.
@@ -32,7 +32,7 @@ fn stop(city: &Testbed, name: &str) -> Result<()> {
     city.wait_for_end(name)
 }
 
-/// Makes `to` hold what `from` holds, and nothing else.
+/// Replaces the contents of `to` with those of `from`.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("{} cannot be made", to.display()))?;
     crate::operator::empty(to)?;
@@ -46,15 +46,15 @@ pub fn save(city: &mut Testbed, name: &str) -> Result<()> {
     city.spawn_scpd(name)
 }
 
-/// Puts the backup back.
+/// Restores the server's data directory from the backup.
 pub fn put_back(city: &mut Testbed, name: &str) -> Result<()> {
     stop(city, name)?;
     copy(&backup(city, name)?, &data(city, name)?)?;
     city.spawn_scpd(name)
 }
 
-/// The worst moment for it: of the two others, the one that was off since the backup comes back, and the one that knows
-/// everything goes. Nobody may lead until it is there again.
+/// Restores at the worst moment: `behind`, which was off since the backup, returns, and `complete`, which has
+/// all entries, stops. No node may lead until `complete` is back.
 pub fn put_back_without(city: &mut Testbed, name: &str, behind: &str, complete: &str) -> Result<()> {
     city.signal(complete, Signal::KILL)?;
     city.wait_for_end(complete)?;
@@ -94,7 +94,7 @@ pub fn clone(city: &mut Testbed, of: &str, on: &str) -> Result<String> {
     Ok(city.last_error(on).unwrap_or_default())
 }
 
-/// Makes the server what it was: one without a city.
+/// Removes the clone, so that the server belongs to no city again.
 pub fn end_clone(city: &mut Testbed, on: &str) -> Result<()> {
     crate::operator::empty(&data(city, on)?)?;
     city.spawn_scpd(on)?;

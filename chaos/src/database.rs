@@ -28,7 +28,7 @@ use crate::{
 const NAME: &str = "rows";
 static PASSWORD: LazyLock<String> = LazyLock::new(|| uuid::Uuid::new_v4().to_string());
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Of each kind this many are told.
+/// Maximum number of violations reported per kind.
 const TOLD_MAX: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -38,7 +38,7 @@ pub enum Engine {
     Mysql,
 }
 
-/// What its clients have to know.
+/// Connection details of the database under test.
 #[derive(Debug, Clone)]
 pub struct Database {
     pub id: String,
@@ -46,7 +46,7 @@ pub struct Database {
     password: String,
 }
 
-/// A row that its writer was told is safe, and when.
+/// The number of an acknowledged row, and the time of the acknowledgement.
 pub type Row = (i64, Micros);
 
 impl Database {
@@ -54,7 +54,7 @@ impl Database {
         Session::open(self.engine, console, &self.password).await
     }
 
-    /// Through a node's own socket.
+    /// Connects to the database through a node's local socket.
     pub async fn connect(&self, node: &Client) -> Result<Session> {
         self.session(node.connect_database(&self.id, None).await?).await
     }
@@ -69,7 +69,7 @@ impl Database {
     }
 }
 
-/// Has the city make it, with a member on each of three nodes.
+/// Creates the database, with a member on each of three nodes.
 pub fn supply(city: &Testbed, engine: Engine) -> Result<Database> {
     let asked = city.members.keys().next().context("there is no city")?;
     let password = PASSWORD.clone();
@@ -127,26 +127,26 @@ pub fn whole(city: &Testbed) -> Result<()> {
     Ok(())
 }
 
-/// What engines wrote, in a server's directory.
+/// The engines' log files in a server's directory.
 pub fn logs(dir: &Path) -> Vec<PathBuf> {
     let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let members = entries(&dir.join("databases")).flat_map(|database| entries(&database).collect::<Vec<_>>());
     members.map(|member| member.join("engine.log")).filter(|log| log.exists()).collect()
 }
 
-/// The server that takes its writes.
+/// The server of the database's primary.
 pub fn primary(city: &Testbed) -> Option<String> {
     let mut alive = city.members.keys().filter(|name| city.is_alive(name));
     alive.find_map(|name| find(city, name)?.primary).map(|node| node.name)
 }
 
-/// Answers that lack a row of which a client had been told, when they were asked for, that it is safe.
+/// Reports stale reads: responses that lack a row that was acknowledged before their request.
 pub fn old_answers(answers: &[Row], told: &[Row]) -> Option<String> {
     if answers.is_empty() {
         return Some("nobody was told what is in the database".into());
     }
     let is_old = |(greatest, asked_at): &&Row| {
-        // One client writes them, in order.
+        // The rows are sorted, because one client writes them in order.
         let known = told.partition_point(|(_, told_at)| told_at < asked_at);
         told[..known].last().is_some_and(|(number, _)| number > greatest)
     };
@@ -162,7 +162,7 @@ pub fn old_answers(answers: &[Row], told: &[Row]) -> Option<String> {
     ))
 }
 
-/// Rows that are lost or there twice; or why nobody can tell.
+/// Reports lost and duplicated rows, or why they cannot be checked.
 pub fn verdict(city: &Testbed, database: &Database, told: &[Row]) -> Vec<String> {
     let mut trouble = None;
     let read = wait_until(SOON, || {

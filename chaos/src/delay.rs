@@ -27,24 +27,24 @@ use scp_servers::{Server, now, pause};
 
 use crate::scenario::Way;
 
-/// One on each server.
+/// Number of the NFQUEUE, the same on each server.
 const QUEUE: u16 = 7;
 /// Packets held at once. A city under load sends some thousands a second.
 const HELD_MAX: u32 = 1 << 16;
-/// Bytes of a packet that are copied to us: none are looked at.
+/// Bytes of each packet that are copied to user space. They are never inspected.
 const COPIED_BYTES: u16 = 64;
-/// How exact a delay is.
+/// Resolution of a delay.
 const GRAIN: Duration = Duration::from_millis(1);
 
 /// How late a packet is.
 #[derive(Debug, Clone, Copy)]
 pub struct Late {
     pub by: Duration,
-    /// Up to so much more, each packet by chance.
+    /// Maximum random delay added to each packet.
     pub jitter: Duration,
 }
 
-/// Ends when it is dropped: what is held goes on its way at once.
+/// An active delay. Dropping it releases all held packets immediately.
 pub struct Delay {
     rules: Vec<Vec<String>>,
     stop: Arc<AtomicBool>,
@@ -52,14 +52,14 @@ pub struct Delay {
 }
 
 impl Delay {
-    /// From now on the packets between the server and these addresses are late.
+    /// Starts delaying the packets between the server and these addresses.
     pub fn begin(server: &Server, late: Late, way: Way, addresses: &[&str]) -> Result<Self> {
         let network = File::open(server.network()).context("the server's network cannot be opened")?;
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, is_ready) = mpsc::channel();
         let is_over = Arc::clone(&stop);
         let thread = std::thread::Builder::new().name("delay".into()).spawn(move || {
-            // This thread alone moves; a process is where its first thread is.
+            // Only this thread enters the namespace; the process stays in that of its main thread.
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))
                 .context("the server's network cannot be entered")?;
             let queue = open().context("the queue of packets cannot be opened")?;
@@ -78,7 +78,7 @@ impl Delay {
         Ok(delay)
     }
 
-    /// The server's links are as they were.
+    /// Removes the delay from the server's links.
     pub fn end(mut self, server: &Server) -> Result<()> {
         for rule in &self.rules {
             scp_servers::run(server.command("iptables")?.args(["-w", "-D"]).args(rule))?;
@@ -104,7 +104,7 @@ impl Drop for Delay {
     }
 }
 
-/// What iptables is told to insert and to delete.
+/// The iptables rules that send packets to the queue.
 fn rules(way: Way, addresses: &[&str]) -> Vec<Vec<String>> {
     let ways = [(Way::Out, "OUTPUT", "--destination"), (Way::In, "INPUT", "--source")];
     let meant = ways.into_iter().filter(|(this, _, _)| way == Way::Both || way == *this);

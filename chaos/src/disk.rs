@@ -9,7 +9,7 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 use anyhow::{Context, Result, bail};
 
-/// What limits disks on this machine.
+/// The cgroup controller that limits disk I/O on this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Controller {
     Blkio,
@@ -40,7 +40,7 @@ impl Controller {
         })
     }
 
-    /// The file of a group that takes the limit, and the limit as it is written there.
+    /// The name of the cgroup's limit file, and the line to write to it.
     fn limit(self, disk: &str, writes_per_second: u32) -> (&'static str, String) {
         match self {
             Self::Blkio => ("blkio.throttle.write_iops_device", format!("{disk} {writes_per_second}")),
@@ -49,7 +49,7 @@ impl Controller {
     }
 }
 
-/// Lets the process write to the disk of `dir` so many times a second. `group` names the limit.
+/// Limits the process's writes per second to the disk of `dir`, in a cgroup named `group`.
 pub fn slow_down(group: &str, pid: u32, dir: &Path, writes_per_second: u32) -> Result<()> {
     let controller = Controller::find()?;
     let root = controller.root();
@@ -66,13 +66,13 @@ pub fn slow_down(group: &str, pid: u32, dir: &Path, writes_per_second: u32) -> R
     fs::write(own.join("cgroup.procs"), pid.to_string()).context("scpd cannot be moved into the group")
 }
 
-/// Takes the limit away from whatever is under it.
+/// Removes the limit from all processes of the cgroup.
 pub fn speed_up(group: &str) -> Result<()> {
     let root = Controller::find()?.root();
     let own = root.join(group);
     let members = fs::read_to_string(own.join("cgroup.procs")).context("the group is not there")?;
     for pid in members.lines() {
-        // One that ended meanwhile needs no other group.
+        // Ignore the error: the process may have exited.
         let _ = fs::write(root.join("cgroup.procs"), pid);
     }
     fs::remove_dir(&own).with_context(|| format!("{} cannot be removed", own.display()))
@@ -82,7 +82,7 @@ pub fn speed_up(group: &str) -> Result<()> {
 fn disk_of(dir: &Path) -> Result<String> {
     let device = fs::metadata(dir).with_context(|| format!("{} is not there", dir.display()))?.dev();
     let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-    // A partition's directory lies in its disk's.
+    // In sysfs, a partition's directory is inside that of its disk.
     let known = Path::new("/sys/dev/block").join(&device);
     if !known.join("partition").exists() {
         return Ok(device);
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// How often the members of a group have written.
+    /// Number of writes by the processes of a cgroup.
     fn writes(group: &str) -> u64 {
         let controller = Controller::find().expect("there is one");
         let (file, before) = match controller {
@@ -117,7 +117,7 @@ mod tests {
     fn a_process_that_is_slowed_waits_for_its_writes() {
         let dir = PathBuf::from("/var/tmp").join(format!("scp-chaos-disk-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("writable");
-        // Waits for its input, so that it is slowed before it writes.
+        // The script waits for input, so that the limit applies before it writes.
         let script = "read go; dd if=/dev/zero of=\"$0\" bs=4k count=10 oflag=dsync 2>&1";
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).arg(dir.join("file"));
@@ -131,7 +131,7 @@ mod tests {
         speed_up(&group).expect("it is over");
         fs::remove_dir_all(&dir).expect("it is ours");
         assert!(written >= 10, "{written}");
-        // Half a second, but for what the kernel lets through at first.
+        // The writes take half a second, less the initial burst that the kernel allows.
         assert!(took >= Duration::from_millis(250), "{took:?}");
         assert!(!Controller::find().expect("there is one").root().join(&group).exists());
     }

@@ -29,7 +29,7 @@ use crate::{
     vms,
 };
 
-/// Does it to each of the targets; says what is worth telling.
+/// Injects the step's fault into each target. Returns a note for the report, if any.
 pub fn inject(
     city: &mut Testbed,
     step: &Step,
@@ -49,7 +49,7 @@ pub fn inject(
     match step.fault {
         Fault::Renumber => return operator::renumber(city, targets).map(|()| None),
         Fault::LoseForGood => return operator::lose(city, targets).map(|()| None),
-        // It needs the guest's records: see `run::replicas`.
+        // This fault needs the guest's records: see `run::replicas`.
         Fault::DamageReplica => return Ok(None),
         Fault::Reinstall => return release::reinstall(city, targets).map(Some),
         Fault::PowerCut if step.replica_behind_ms > 0 => {
@@ -61,7 +61,7 @@ pub fn inject(
     inject_each(city, step, targets, peers)
 }
 
-/// Faults that are done to one server after the other.
+/// Injects the faults that apply to one server at a time.
 fn inject_each(
     city: &mut Testbed,
     step: &Step,
@@ -132,7 +132,7 @@ fn signal(city: &Testbed, name: &str, part: Part, signal: Signal) -> Result<()> 
     }
 }
 
-/// Makes it undone: the servers are as they were, whatever the city makes of it. Says what is worth telling.
+/// Reverts the fault on the servers. Returns a note for the report, if any.
 pub fn take_back(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<Option<String>> {
     let tell = |name: &String| match step.fault {
         Fault::FillDisk => Some(takes_changes(city, name)),
@@ -155,7 +155,7 @@ pub fn take_back(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<
                 fs::remove_file(filler(city, name)?).context("the filler cannot be removed")?;
                 city.resize_disk(name, u64::MAX)?;
             }
-            // They may have been ended meanwhile.
+            // The stopped processes may have been killed meanwhile.
             Fault::Hang => drop(city.server(name)?.signal(step.part()?, Signal::CONT)?),
             Fault::Drain => city.set_cordoned(name, false)?,
             Fault::FillDatabase => databases::empty_all(city, name)?,
@@ -188,7 +188,7 @@ pub fn take_back(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<
     Ok((!notes.is_empty()).then(|| notes.join("; ")))
 }
 
-/// All begin before the first is waited for: a majority comes up together or not at all.
+/// Starts all targets before waiting for any: a majority comes up together or not at all.
 fn start_again(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<()> {
     for name in targets {
         match step.fault {
@@ -232,7 +232,7 @@ fn two_others(city: &Testbed, name: &str) -> Option<(String, String)> {
     others.next().zip(others.next())
 }
 
-/// What a server's limit is called.
+/// The name of the cgroup that limits a server's disk.
 fn group(city: &Testbed, name: &str) -> String {
     format!("scp-{}-{name}", city.servers.run.id)
 }
@@ -245,7 +245,7 @@ fn nft(city: &Testbed, name: &str, commands: &str) -> Result<()> {
     scp_servers::run(city.server(name)?.command("nft")?.arg(commands))
 }
 
-/// What nft is told, on one server, of packets from and to these addresses.
+/// One server's nftables rules for packets from and to these addresses.
 fn rules(step: &Step, addresses: &[&str]) -> String {
     let table = table(step.fault);
     let chance = match step.percent {
@@ -255,7 +255,7 @@ fn rules(step: &Step, addresses: &[&str]) -> String {
     let mut commands = format!("add table inet {table}; delete table inet {table}; add table inet {table}");
     let addresses = addresses.join(", ");
     let ways = [(Way::Out, "input", "saddr"), (Way::In, "output", "daddr")];
-    // A packet is dropped where it arrives or where it leaves, unless only the other way is meant.
+    // Drop packets on input and on output, unless the step names only the opposite direction.
     for (_, hook, field) in ways.into_iter().filter(|(other, _, _)| *other != step.way) {
         commands.push_str(&format!(
             "; add chain inet {table} {hook} {{ type filter hook {hook} priority 0; }}\
@@ -277,7 +277,7 @@ fn hold(city: &mut Testbed, step: &Step, name: &str, peers: &[String]) -> Result
     Ok(())
 }
 
-/// Where the other ends of the server's links to `peers` are.
+/// The addresses of the server's `peers`.
 fn others<'a>(city: &'a Testbed, name: &str, peers: &[String]) -> Result<Vec<&'a str>> {
     if peers == [CLIENTS] {
         return Ok(vec![CLIENTS_ADDRESS]);
@@ -295,7 +295,7 @@ fn filler(city: &Testbed, name: &str) -> Result<PathBuf> {
     city.server(name)?.path(&format!("{DATA_DIR}/chaos-filler"))
 }
 
-/// What a node says to a change that changes nothing: whether it takes any.
+/// Sends a no-op change to a node, and describes whether the node accepts changes.
 fn takes_changes(city: &Testbed, name: &str) -> String {
     let answer = city.ask(name, |client| async move {
         client.with_deadline(Duration::from_millis(500)).set_quota("default", &QuotaSet::default()).await
@@ -306,7 +306,7 @@ fn takes_changes(city: &Testbed, name: &str) -> String {
     }
 }
 
-/// It lies in memory, so a large one is made smaller first.
+/// Fills the data directory. It is in memory, so a large one is shrunk first.
 fn fill_disk(city: &Testbed, name: &str) -> Result<()> {
     let disk = rustix::fs::statvfs(city.server(name)?.path(DATA_DIR)?)?;
     let used_mib = ((disk.f_blocks - disk.f_bfree) * disk.f_frsize) >> 20;
@@ -314,7 +314,7 @@ fn fill_disk(city: &Testbed, name: &str) -> Result<()> {
     fill(&filler(city, name)?)
 }
 
-/// To the last byte.
+/// Writes to a file until its file system is completely full.
 fn fill(path: &Path) -> Result<()> {
     let mut file = fs::File::create(path).context("the filler cannot be made")?;
     let mut length = 1 << 20;
@@ -331,7 +331,7 @@ fn fill(path: &Path) -> Result<()> {
 /// A node refuses to start within this time, or has started.
 const REFUSES_WITHIN: Duration = Duration::from_secs(20);
 
-/// Stops `scpd`, flips a byte in the middle of what the file holds, starts it again, says what it made of it.
+/// Stops `scpd`, flips a byte in the middle of the file's data, restarts `scpd`, and describes the outcome.
 fn corrupt(city: &mut Testbed, name: &str, file: &str) -> Result<String> {
     city.signal(name, Signal::KILL)?;
     city.wait_for_end(name)?;
@@ -350,7 +350,7 @@ fn corrupt(city: &mut Testbed, name: &str, file: &str) -> Result<String> {
     })
 }
 
-/// The first regular file in the order of names whose path below `dir` begins so.
+/// The first regular file, by name, whose path below `dir` starts with `beginning`.
 fn first_file(dir: &Path, beginning: &str) -> Result<PathBuf> {
     let (folder, prefix) = beginning.rsplit_once('/').unwrap_or(("", beginning));
     let folder = dir.join(folder);
@@ -362,7 +362,7 @@ fn first_file(dir: &Path, beginning: &str) -> Result<PathBuf> {
     found.into_iter().next().with_context(|| format!("there is no file {beginning}… in {}", dir.display()))
 }
 
-/// Inverts a byte in the middle of what is not zero at the end; says which.
+/// Inverts the middle byte of a file, not counting trailing zeros. Returns its offset.
 fn flip(path: &Path) -> Result<u64> {
     let bytes = fs::read(path).with_context(|| format!("{} cannot be read", path.display()))?;
     let used = bytes.iter().rposition(|byte| *byte != 0).context("there is nothing in it to be damaged")?;
@@ -373,8 +373,8 @@ fn flip(path: &Path) -> Result<u64> {
     Ok(place as u64)
 }
 
-/// What an operator does with a node that refuses its damaged data: takes it out of the city, empties the
-/// data directory, and joins as a new node. One that runs is left alone.
+/// Replaces a node that refuses its damaged data, as an operator would: removes it from the city, empties the
+/// data directory, and joins it as a new node. A running node is left alone.
 fn replace(city: &mut Testbed, name: &str) -> Result<()> {
     if city.is_alive(name) {
         return Ok(());

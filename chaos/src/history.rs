@@ -12,9 +12,9 @@ pub type Micros = u64;
 pub struct Request {
     pub client: String,
     pub begun: Micros,
-    /// None: no answer came. It may have taken effect at any time after, or never.
+    /// When the response came. `None`: the request may have taken effect at any later time, or never.
     pub ended: Option<Micros>,
-    /// How often it was sent: repeats carry the same idempotency key, or the same id.
+    /// Number of attempts. Retries carry the same idempotency key, or the same id.
     pub tries: u32,
     pub what: What,
 }
@@ -22,7 +22,7 @@ pub struct Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "what")]
 pub enum What {
-    /// Into the register of that project.
+    /// A write to a project's register.
     Write {
         register: String,
         value: u64,
@@ -31,19 +31,19 @@ pub enum What {
         register: String,
         value: u64,
     },
-    /// A department.
+    /// The creation of a department.
     Create {
         id: String,
         name: String,
     },
-    /// Answered with a refusal that nothing explains: that alone fails the run.
+    /// An unexpected refusal, which fails the run.
     Refused {
         asked: String,
         answer: String,
     },
 }
 
-/// All of them, in no order.
+/// All requests of a run, unordered.
 #[derive(Debug, Default, Serialize)]
 pub struct History {
     pub requests: Vec<Request>,
@@ -74,12 +74,12 @@ impl Clock {
     }
 
     pub fn now(self) -> Micros {
-        // Half a million years.
+        // A `u64` holds half a million years of microseconds.
         u64::try_from(self.0.elapsed().as_micros()).expect("a run is shorter than u64 microseconds")
     }
 }
 
-/// For people: seconds.
+/// Converts a time to seconds, for display.
 pub fn seconds(micros: Micros) -> f64 {
     micros as f64 / 1e6
 }

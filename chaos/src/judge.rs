@@ -13,7 +13,7 @@ use crate::{
     linear::{self, Kind, Operation, Verdict},
 };
 
-/// What one node holds when all is over.
+/// One node's state at the end of the run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Holding {
     pub node: String,
@@ -23,11 +23,11 @@ pub struct Holding {
     pub departments: Vec<(String, String)>,
     /// Value of each register.
     pub registers: BTreeMap<String, u64>,
-    /// What it tells of everything else, by list.
+    /// The node's other resources, as one text per list.
     pub lists: BTreeMap<&'static str, String>,
 }
 
-/// Everything that is wrong; empty: nothing is.
+/// Returns all consistency violations.
 pub fn judge(history: &History, holdings: &[Holding]) -> Vec<String> {
     let mut wrong = refusals(history);
     wrong.extend(registers(history, holdings));
@@ -36,7 +36,7 @@ pub fn judge(history: &History, holdings: &[Holding]) -> Vec<String> {
     wrong
 }
 
-/// Of each kind this many are told; the rest is in the history.
+/// Maximum number of violations reported per kind; the rest is in the history.
 const TOLD_MAX: usize = 5;
 
 fn refusals(history: &History) -> Vec<String> {
@@ -72,7 +72,7 @@ fn registers(history: &History, holdings: &[Holding]) -> Vec<String> {
     }
     let mut wrong = Vec::new();
     for (register, mut operations) in by_register {
-        // A project begins with 0.
+        // A register's initial value is 0.
         operations.push(Operation { begun: 0, ended: Some(0), kind: Kind::Write(0) });
         match linear::check(&operations) {
             Verdict::Linearizable => {}
@@ -197,7 +197,7 @@ mod tests {
     fn a_stale_read_and_a_lost_write_are_violations() {
         let stale = vec![write(1, Some(2), 1), read(3, 4, 0)];
         assert_eq!(judged(stale, &[holding("n1", &[], 1)]), ["register r is not linearizable"]);
-        // Read by nobody but the node itself, at the end.
+        // No client reads this write; only the node's final state shows its loss.
         let lost = vec![write(1, Some(2), 1)];
         assert_eq!(judged(lost, &[holding("n1", &[], 0)]), ["register r is not linearizable"]);
     }

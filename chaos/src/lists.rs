@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::city::{SOON, Testbed};
 
-/// All lists but departments and quotas, which are judged one by one.
+/// Fetches all lists except departments and quotas, which are checked item by item.
 pub fn lists(city: &Testbed, name: &str) -> Result<BTreeMap<&'static str, String>> {
     let lists = city.ask(name, |client| async move {
         let client = client.with_consistency(Consistency::Stale).with_deadline(SOON);
@@ -26,7 +26,7 @@ async fn ask(client: &Client) -> ClientResult<Vec<(&'static str, Value)>> {
     let query = || ListQuery { limit: Some(LIMIT_MAX), ..ListQuery::default() };
     let mut nodes = value(collect(query(), |query| client.list_nodes(query)).await?);
     for node in nodes.as_array_mut().into_iter().flatten() {
-        // Each node says itself who leads and votes, which is judged by their terms, and whom it heard when.
+        // Roles and liveness are each node's local view. Leadership is checked by terms instead.
         (node["role"], node["live"]) = (Value::Null, Value::Null);
     }
     Ok(vec![

@@ -16,7 +16,7 @@ fn elsewhere(address: &str) -> Option<String> {
     Some(format!("{network}.{}", if number >= 110 { number - 100 } else { number + 100 }))
 }
 
-/// All servers stop, get other addresses and start; then each but the first is told where that one is.
+/// Restarts all servers with new addresses, then gives the others the first server's address.
 pub fn renumber(city: &mut Testbed, servers: &[String]) -> Result<()> {
     for name in servers {
         city.signal(name, Signal::TERM)?;
@@ -41,12 +41,11 @@ pub fn renumber(city: &mut Testbed, servers: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// So long the ones that are left have to make up for a server that is lost, before the next one is: what clients were told is then
-/// on all that are left.
+/// Pause between two losses, in which all surviving servers receive every acknowledged change.
 const BETWEEN_LOSSES: Duration = Duration::from_secs(2);
 
-/// Servers are lost with their disks, one after the other, until too few are left to agree. One that is left goes on alone, and
-/// new servers take the places of the lost ones.
+/// Destroys servers and their disks, one after the other, until the quorum is lost. One survivor continues
+/// alone, and new servers replace the lost ones.
 pub fn lose(city: &mut Testbed, servers: &[String]) -> Result<()> {
     let mut lost = Vec::new();
     for name in servers {
@@ -70,7 +69,7 @@ pub fn lose(city: &mut Testbed, servers: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// A data directory as that of a new server.
+/// Empties a data directory, as on a new server.
 pub fn empty(dir: &Path) -> Result<()> {
     for entry in fs::read_dir(dir).context("the data directory cannot be listed")?.flatten() {
         let path = entry.path();

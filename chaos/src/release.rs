@@ -33,18 +33,18 @@ pub enum Release {
     Released,
 }
 
-/// The programs under test, and where which of them runs.
+/// The `scpd` binaries under test, and which server runs which.
 #[derive(Debug)]
 pub struct Programs {
     today: PathBuf,
-    /// Only in scenarios that begin with it.
+    /// The released `scpd`, in scenarios that start with it.
     released: Option<PathBuf>,
-    /// Servers that run the released one.
+    /// Servers that run the released `scpd`.
     old: BTreeSet<String>,
 }
 
 impl Programs {
-    /// Copies them into `dir`: what is compiled meanwhile is not what is under test.
+    /// Copies the binaries into `dir`, so that a rebuild does not affect the run.
     pub fn copy(dir: &Path, scenario: &Scenario, options: &Options) -> Result<Self> {
         let copy = |from: &Path, name: &str| -> Result<PathBuf> {
             let (from, to) = (from.join("scpd"), dir.join(name));
@@ -77,13 +77,13 @@ impl Programs {
     }
 }
 
-/// Ends `scpd` in order, and starts the other release's in its place, as an administrator does it.
+/// Stops `scpd` gracefully and starts that of `release`, as an administrator would.
 pub fn replace(city: &mut Testbed, name: &str, release: Release) -> Result<()> {
     if city.is_alive(name) {
         city.signal(name, Signal::TERM)?;
     }
     if city.wait_for_end(name).is_err() {
-        // As systemd does it.
+        // Fall back to SIGKILL, as systemd does.
         city.signal(name, Signal::KILL)?;
         city.wait_for_end(name)?;
     }
@@ -94,7 +94,7 @@ pub fn replace(city: &mut Testbed, name: &str, release: Release) -> Result<()> {
     city.spawn_scpd(name)
 }
 
-/// What a server does that runs the released program again, in a city that knows today's.
+/// Describes how a server behaves after a downgrade to the released `scpd`.
 pub fn describe_downgrade(city: &Testbed, name: &str) -> String {
     if !city.is_alive(name) {
         let why = city.last_error(name).unwrap_or_else(|| "no reason is told".into());
@@ -110,11 +110,11 @@ pub fn describe_downgrade(city: &Testbed, name: &str) -> String {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub text: String,
-    /// The release that led when it happened.
+    /// The leader's release at the time of the restart.
     pub led: Release,
 }
 
-/// The processes of VMs that began after `since`, and by whose lead.
+/// The VM processes that started after `since`, each with the leader's release.
 pub fn moves(
     since: Micros,
     vms: &[VmSighting],
@@ -142,8 +142,8 @@ pub fn moves(
     vms.iter().filter(is_new).map(tell).collect()
 }
 
-/// Installs the same program as a new file, as an upgrade does, and restarts `scpd` on these servers. The processes that outlive it
-/// have to be replaced, heads in order.
+/// Installs the same binary as a new file, as an upgrade does, and restarts `scpd` on these servers. The
+/// processes that outlive `scpd` must be replaced, and heads gracefully.
 pub fn reinstall(city: &mut Testbed, servers: &[String]) -> Result<String> {
     let processes = |city: &Testbed| {
         let parts = [Part::Head, Part::Gate, Part::Proxy];

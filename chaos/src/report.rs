@@ -6,29 +6,29 @@ use serde_json::{Value, json};
 
 use crate::history::{Micros, seconds};
 
-/// One fault, once.
+/// One injection of a fault, with its measurements.
 #[derive(Debug, Clone, Default)]
 pub struct Blow {
     pub fault: &'static str,
-    /// In a picture; none: nothing goes wrong by it.
+    /// How the timeline shows the fault; `None` for a harmless operation.
     pub seen: Option<scp_chronicle::Fault>,
     pub targets: Vec<String>,
     pub at: Micros,
-    /// When it had been taken back.
+    /// When the fault was reverted.
     pub back: Micros,
     /// When the city was healthy again; none when nobody waited for it.
     pub healthy: Option<Micros>,
     /// The longest time without an acknowledged change, from the fault until healthy.
     pub unavailable: Micros,
-    /// How much of that is still right, where it is judged.
+    /// The limit for `unavailable`, if the step sets one.
     pub unavailable_max: Option<Micros>,
-    /// From the fault to the city's saying that a target is down; none when it never did.
+    /// Time from the fault until the city declared a target down; `None` if it never did.
     pub declared: Option<Micros>,
-    /// From the fault to the first new process of a VM; none where there are no VMs, or none was started.
+    /// Time from the fault to the first new VM process; `None` if no VM was started.
     pub restarted: Option<Micros>,
     /// How long a VM had two processes that could run, until the city was healthy; none where there are no VMs.
     pub ran_twice: Option<Micros>,
-    /// The longest time without a row that was said to be safe, until healthy; none where there is no database.
+    /// The longest time without an acknowledged row, until healthy; `None` without a database.
     pub database: Option<Micros>,
     pub note: Option<String>,
 }
@@ -45,15 +45,14 @@ pub struct Report {
     /// Changes whose answer never came.
     pub unknown: usize,
     pub blows: Vec<Blow>,
-    /// Everything that is wrong.
     pub violations: Vec<String>,
     /// The file that holds every request.
     pub history: Option<PathBuf>,
-    /// Where history and logs are, when something is wrong.
+    /// The directory with the history and logs of a failed run.
     pub kept: Option<PathBuf>,
 }
 
-/// Of a set of measures, in milliseconds.
+/// Summary statistics of a set of measurements, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Spread {
     count: usize,
@@ -63,12 +62,12 @@ struct Spread {
 }
 
 impl Spread {
-    /// None of nothing.
+    /// Returns `None` if there are no measurements.
     fn of(measures: impl Iterator<Item = Micros>) -> Option<Self> {
         let mut sorted: Vec<_> = measures.map(|micros| micros / 1000).collect();
         sorted.sort_unstable();
         let max = *sorted.last()?;
-        // The nearest rank: a measure that was taken.
+        // Use the nearest rank, so that each percentile is an actual measurement.
         let rank = |percent: usize| sorted[(sorted.len() * percent).div_ceil(100).max(1) - 1];
         Some(Self { count: sorted.len(), p50: rank(50), p99: rank(99), max })
     }
@@ -79,7 +78,7 @@ impl Spread {
     }
 }
 
-/// A measure's name, and its value of a blow.
+/// A measurement's name, and the function that reads it from a `Blow`.
 type Measure = (&'static str, fn(&Blow) -> Option<Micros>);
 
 const MEASURES: [Measure; 6] = [
@@ -91,7 +90,7 @@ const MEASURES: [Measure; 6] = [
     ("healthy_again_ms", |blow| blow.healthy.map(|healthy| healthy.saturating_sub(blow.back))),
 ];
 
-/// More are summed up only.
+/// Maximum number of faults that are listed individually; more are only summarized.
 const BLOWS_SHOWN_MAX: usize = 20;
 
 impl Report {
@@ -99,7 +98,7 @@ impl Report {
         self.violations.is_empty()
     }
 
-    /// Kinds of faults, in the order of their first.
+    /// The kinds of faults, in order of first occurrence.
     fn faults(&self) -> Vec<&'static str> {
         let mut faults = Vec::new();
         for blow in &self.blows {

@@ -40,7 +40,7 @@ use crate::{
     workload::Workload,
 };
 
-/// How to play.
+/// Options of a run.
 #[derive(Debug, Clone)]
 pub struct Options {
     pub short: bool,
@@ -49,20 +49,20 @@ pub struct Options {
     pub binaries: PathBuf,
     /// Directory that holds the released `scpd`, for scenarios that begin with it.
     pub released: Option<PathBuf>,
-    /// What VMs boot from.
+    /// The guest image that VMs boot.
     pub guest: Option<PathBuf>,
-    /// Where the history is written, and what else explains a failure.
+    /// Output directory for the history, and for the logs of a failed run.
     pub out: PathBuf,
 }
 
-/// What a run found out, and what was seen of it.
+/// A run's report and its recorded observations.
 #[derive(Debug)]
 pub struct Played {
     pub report: Report,
     pub record: Record,
 }
 
-/// Plays the scenario of a file. An error is not a verdict: it could not be played to the end.
+/// Runs a scenario file. An error is not a verdict: it means that the run could not finish.
 pub fn play(path: &Path, options: &Options) -> Result<Played> {
     let scenario = Scenario::read(path, options.short)?;
     eprintln!("\n{}: {}\n  seed {}", scenario.name, scenario.about, options.seed);
@@ -103,7 +103,7 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
     let again = format!("cargo run -p scp-chaos -- {short}--seed {} {}", options.seed, path.display());
     let record = run.record((&scenario, &report, &history), again);
     if report.is_good() {
-        // Without the seed in its name, so that the next run's takes its place.
+        // The path omits the seed, so that the next run overwrites this history.
         report.history = Some(save(&history, &options.out.join(&scenario.name))?);
     } else {
         let dir = keep(&run.city, &scenario.name, options)?;
@@ -115,7 +115,7 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
     Ok(Played { report, record })
 }
 
-/// Writes down every request, and says where.
+/// Writes the history to a file and returns its path.
 fn save(history: &History, dir: &Path) -> Result<PathBuf> {
     fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     let path = dir.join("history.json");
@@ -124,7 +124,7 @@ fn save(history: &History, dir: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Saves each server's log, and says in which directory: beside the history it explains a failure.
+/// Saves each server's log for diagnosing a failure, and returns the directory.
 fn keep(city: &Testbed, scenario: &str, options: &Options) -> Result<PathBuf> {
     let dir = options.out.join(format!("{scenario}-{}", options.seed));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
@@ -145,21 +145,21 @@ struct Run {
     /// Milliseconds since 1970 when the run's clock began: the servers share this machine's clock.
     wall_ms: u64,
     random: StdRng,
-    /// Only where there are VMs.
+    /// Watches the VM processes, if the scenario has VMs.
     vms: Option<VmWatch>,
-    /// Only where a guest writes them.
+    /// Watches the guest's records, if it writes any.
     records: Option<RecordWatch>,
-    /// Only where there is one.
+    /// The database under test, if any.
     database: Option<Database>,
-    /// Rows of it that were said to be safe.
+    /// The database's acknowledged rows.
     rows: Vec<Row>,
     /// When a primary that was cut off got a row that nobody else has.
     lone_row_at: Option<Timestamp>,
-    /// Until when it has been judged whether VMs were restarted.
+    /// The time up to which VM restarts have been checked.
     vms_seen: Micros,
     watch: Watch,
     blows: Vec<Blow>,
-    /// When the city said that a node is down: by event, the time on our clock and the node's id.
+    /// Node-down events by event number: the time on the run's clock, and the node's id.
     downs: BTreeMap<u64, (Micros, String)>,
     violations: Vec<String>,
 }
@@ -234,7 +234,7 @@ impl Run {
         calm.with_context(|| trouble.unwrap_or_default())
     }
 
-    /// The same, where trouble is a verdict.
+    /// Waits until the city is healthy, and records a violation if it does not recover.
     fn settle(&mut self, after: &str) -> Option<Micros> {
         match self.calm() {
             Ok(at) => Some(at),
@@ -254,7 +254,7 @@ impl Run {
             };
             for round in rounds {
                 pause(Duration::from_millis(step.after_ms));
-                // Chosen now: the leader of before the pause may lead no longer.
+                // Choose the targets after the pause, during which the leader may have changed.
                 let targets = if round.is_empty() { self.choose(&step.target)? } else { round };
                 self.blow(step, targets, load)?;
                 if self.violations.len() >= VIOLATIONS_MAX {
@@ -332,7 +332,7 @@ impl Run {
         Ok(())
     }
 
-    /// VMs that were restarted since the last check, and which release led. That is a violation where they were to stay.
+    /// Describes VM restarts since the last check, with the leader's release. With `vms_stay` they are violations.
     fn moved(&mut self, step: &Step) -> Option<String> {
         let since = std::mem::replace(&mut self.vms_seen, self.clock.now());
         let vms = self.vms.as_ref()?.sightings(&self.city.servers.names());
@@ -346,10 +346,10 @@ impl Run {
         (!notes.is_empty()).then(|| notes.join("; "))
     }
 
-    /// Reads the events of nodes, as far as they are kept; a city under load forgets them in a minute.
+    /// Collects node-down events. A city under load retains events for only a minute.
     fn note_downs(&mut self) {
         if self.city.clocks.is_some() {
-            // Events tell the leader's time, which is not ours.
+            // Events carry the leader's time, which differs from the run's clock.
             return;
         }
         let query = EventQuery {
@@ -361,7 +361,7 @@ impl Run {
         let names: Vec<_> = self.city.members.keys().cloned().collect();
         let ask =
             |name: &String| self.city.ask(name, |client| async move { client.list_events(&query).await });
-        // Whoever answers: they all tell the same.
+        // Any node will do: all have the same events.
         let Some(events) = names.first().and_then(|name| ask(name).ok()) else { return };
         for event in events.items.into_iter().filter(|event| event.kind == "node_down") {
             let at = event.time.0.0.saturating_sub(self.wall_ms) * 1000;
@@ -369,14 +369,14 @@ impl Run {
         }
     }
 
-    /// From `at` to the first word that one of these nodes is down.
+    /// Time from `at` until the first of these nodes was declared down.
     fn declared(&self, at: Micros, ids: &[String]) -> Option<Micros> {
         let downs = self.downs.values().filter(|(down, id)| *down >= at && ids.contains(id));
         downs.map(|(down, _)| down - at).min()
     }
 
-    /// What each node holds by itself, at one and the same index: nothing else changes the city any more,
-    /// but what it does by itself may take some looks.
+    /// Reads each node's local state at the same index. Clients have stopped, but the city's own changes can
+    /// make several attempts necessary.
     fn holdings(&mut self, registers: &[String]) -> Result<Vec<Holding>> {
         let names: Vec<_> = self.city.members.keys().cloned().collect();
         let mut last = Vec::new();
@@ -391,7 +391,7 @@ impl Run {
             Some(())
         });
         if same.is_none() {
-            // The verdict tells the difference; that a node does not answer is told here.
+            // The checker reports differences; only an unresponsive node is an error here.
             return names.iter().map(|name| self.holding(name, registers)).collect();
         }
         Ok(last)
@@ -425,7 +425,7 @@ impl Run {
         })
     }
 
-    /// What was seen, for people.
+    /// Builds the record from which the text report and the HTML page are made.
     fn record(&self, told: (&Scenario, &Report, &History), again: String) -> Record {
         let (scenario, report, history) = told;
         let nodes = self.city.servers.servers.iter().map(|server| server.name.clone());
@@ -453,7 +453,7 @@ impl Run {
         let mut blows = std::mem::take(&mut self.blows);
         let begins: Vec<_> = blows.iter().skip(1).map(|blow| blow.at).chain([end]).collect();
         for (blow, next) in blows.iter_mut().zip(begins) {
-            // One that did not wait for health lasts until the next.
+            // A fault without a wait for recovery lasts until the next fault.
             let until = blow.healthy.unwrap_or(next);
             blow.unavailable = longest_gap(&acknowledged, blow.at, until);
             blow.database = self.database.as_ref().map(|_| longest_gap(&rows, blow.at, until));
@@ -481,8 +481,8 @@ impl Run {
     }
 }
 
-/// Between two looks at a city that is not healthy: looking costs it something.
+/// Interval between polls of an unhealthy city. Polling adds to its load.
 const LOOK_EVERY: Duration = Duration::from_millis(80);
 
-/// After so many times without recovery there is nothing more to learn.
+/// The run stops after this many violations: further steps would show nothing new.
 const VIOLATIONS_MAX: usize = 2;

@@ -11,7 +11,6 @@ use serde::Deserialize;
 pub use self::words::{Damage, Fault, Target, Way};
 use crate::database::Engine;
 
-/// A whole scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
@@ -26,19 +25,19 @@ pub struct Scenario {
     pub steps: Vec<Step>,
 }
 
-/// What is built.
+/// The city that a scenario builds.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CityPlan {
     /// Nodes of the city at the beginning.
     pub nodes: usize,
-    /// Further servers, on, with scpd, in no city: for `join`.
+    /// Number of further servers that run `scpd` outside the city, for `join`.
     pub spare: usize,
     /// Size of each data directory, which is a tmpfs then; without it, a directory of this machine's disk.
     pub disk_mib: Option<u64>,
     /// Real virtual machines: v1, v2, …
     pub vms: usize,
-    /// The first of them writes records to its disk all the time.
+    /// Whether the first VM continuously writes records to its disk.
     pub records: bool,
     /// A real database, written to all the time.
     pub database: Option<Engine>,
@@ -64,17 +63,17 @@ impl Default for CityPlan {
 }
 
 impl CityPlan {
-    /// Whether nodes run something, and not only agree.
+    /// Whether the nodes run workloads in addition to Raft.
     pub fn runs_anything(&self) -> bool {
         self.vms > 0 || self.database.is_some()
     }
 }
 
-/// What clients do meanwhile.
+/// The client load during a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Load {
-    /// Registers at a time.
+    /// Number of registers in use at a time.
     pub registers: usize,
     /// Writers of each register.
     pub writers: usize,
@@ -82,8 +81,8 @@ pub struct Load {
     pub readers: usize,
     /// Clients that create departments.
     pub creators: usize,
-    /// Clients that create and delete keypairs of 8 KiB, as fast as they are answered: not judged, they
-    /// make the log long.
+    /// Clients that grow the log by creating and deleting keypairs of 8 KiB without a pause. Their requests
+    /// are not checked.
     pub ballast: usize,
     /// Each client's pause between an answer and its next request.
     pub pace_ms: u64,
@@ -95,73 +94,73 @@ impl Default for Load {
     }
 }
 
-/// One step.
+/// One step of a scenario: a fault, its target and its timing.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
     pub fault: Fault,
     pub target: Target,
-    /// `cut`, `lose`, `delay`: the links to whom; to all other servers when absent.
+    /// `cut`, `lose`, `delay`: the other ends of the affected links; by default all other servers.
     pub peers: Option<Target>,
-    /// `cut`, `lose`, `delay`.
+    /// `cut`, `lose`, `delay`: the affected direction.
     #[serde(default)]
     pub way: Way,
-    /// `lose`: of a hundred packets, how many.
+    /// `lose`: the percentage of packets dropped.
     pub percent: Option<u8>,
     /// `delay`: how long each packet is held.
     pub delay_ms: Option<u64>,
-    /// `delay`: up to so much longer, by chance, so that packets overtake each other.
+    /// `delay`: the maximum random extra delay, which reorders packets.
     #[serde(default)]
     pub jitter_ms: u64,
     /// `slow_disk`: how often `scpd` may write in a second.
     pub writes_per_s: Option<u32>,
-    /// `corrupt`: the first file whose path in the data directory begins so.
+    /// `corrupt`: a path prefix in the data directory. The first matching file is damaged.
     pub file: Option<String>,
-    /// `clock`, `power_cut`: from then on the target's clock is so many seconds ahead; of all targets, the
-    /// clients' too.
+    /// `clock`, `power_cut`: the target's new clock offset in seconds. If all nodes are targets, the clients'
+    /// clock moves too.
     pub shift_s: Option<i64>,
-    /// `power_cut`: `scpd` ends so long before the server does.
+    /// `power_cut`: how long before the power cut `scpd` is killed.
     #[serde(default)]
     pub scpd_first_ms: u64,
-    /// `power_cut` of the primary: one replica has got nothing from it for so long. The other one has to take over.
+    /// `power_cut` of the primary: how far one replica lags. The other replica must take over.
     #[serde(default)]
     pub replica_behind_ms: u64,
     /// `crash`, `hang`: which processes of the server.
     pub process: Option<String>,
-    /// `hang`: the processes have to be gone, and the guest or the database has to take writes again, so soon.
+    /// `hang`: time limit until the processes are gone and the guest or database accepts writes again.
     pub replaced_within_ms: Option<u64>,
-    /// `damage_replica`: how.
+    /// `damage_replica`: the kind of damage.
     pub damage: Option<Damage>,
-    /// `put_back`: at a moment when too few others are there. `damage_replica`: while the other replica's server is off.
+    /// `put_back`: restore while the only up-to-date node is off. `damage_replica`: the other replica's server is off too.
     #[serde(default)]
     pub without_others: bool,
-    /// A VM has to be started elsewhere so soon after the server is lost.
+    /// Time limit from the server's loss until a VM starts elsewhere.
     pub vms_back_ms: Option<u64>,
-    /// Pause before it.
+    /// Pause before the step.
     #[serde(default = "after_ms_default")]
     pub after_ms: u64,
-    /// Taken back after so long.
+    /// Time until the fault is reverted.
     #[serde(default)]
     pub for_ms: u64,
-    /// The same in a short run.
+    /// Replaces `for_ms` in a short run.
     pub for_ms_short: Option<u64>,
-    /// How many times, each with its own target.
+    /// Number of repetitions, each of which chooses its target again.
     #[serde(default = "one")]
     pub repeat: u32,
-    /// The same in a short run.
+    /// Replaces `repeat` in a short run.
     pub repeat_short: Option<u32>,
     /// Whether the city has to be healthy again before the next repetition.
     #[serde(default = "yes")]
     pub settle: bool,
-    /// So long, at most, no change may be acknowledged; without it, that is measured only.
+    /// Maximum time without an acknowledged change. If unset, the outage is only measured.
     pub unavailable_ms_max: Option<u64>,
-    /// No VM may be restarted by it.
+    /// The step must not restart any VM.
     #[serde(default)]
     pub vms_stay: bool,
 }
 
 impl Step {
-    /// The processes that it meets.
+    /// The kind of process that the step targets.
     pub fn part(&self) -> Result<Part> {
         Part::from_word(self.process.as_deref().context("process is needed")?)
     }
@@ -180,12 +179,12 @@ fn yes() -> bool {
 }
 
 impl Scenario {
-    /// Whether clocks are moved in it.
+    /// Whether any step shifts a clock.
     pub fn moves_clocks(&self) -> bool {
         self.steps.iter().any(|step| step.shift_s.is_some())
     }
 
-    /// Reads and checks it; in a `short` run with what is said for those.
+    /// Reads and validates a scenario. With `short`, the steps' `_short` values apply.
     pub fn read(path: &Path, short: bool) -> Result<Self> {
         let text =
             std::fs::read_to_string(path).with_context(|| format!("{} cannot be read", path.display()))?;
@@ -266,7 +265,7 @@ impl Scenario {
         self.check_needs(step)
     }
 
-    /// Whether the city has what the step is done to.
+    /// Checks that the city has the resources that the step targets.
     fn check_needs(&self, step: &Step) -> Result<()> {
         if step.replica_behind_ms > 0 && (step.fault, &step.target) != (Fault::PowerCut, &Target::Primary) {
             bail!("replica_behind_ms is for a power_cut of the primary");
@@ -326,7 +325,7 @@ impl Scenario {
         }
     }
 
-    /// What an operator has to do something about.
+    /// Validates the faults that need recovery by an operator.
     fn check_operation(&self, fault: Fault, target: &Target) -> Result<()> {
         let has_three_idle = self.city.nodes == 3 && !self.city.runs_anything();
         match (fault, target) {

@@ -22,9 +22,9 @@ pub struct Sources<'a> {
     pub names: Vec<(String, String)>,
     pub sightings: Vec<Sighting>,
     pub vms: Vec<VmSighting>,
-    /// When the city said which node is down.
+    /// When each node was declared down.
     pub downs: Vec<(Micros, String)>,
-    /// The command that plays it again.
+    /// The command that repeats the run.
     pub again: String,
 }
 
@@ -77,7 +77,7 @@ fn place(record: &Record, name: &str) -> Option<usize> {
     record.nodes.iter().position(|known| known == name)
 }
 
-/// A step's fault as a person sees it; none: nothing goes wrong by it.
+/// How the timeline shows a step's fault; `None` for a harmless operation.
 pub fn kind(step: &Step) -> Option<Seen> {
     Some(match (step.fault, step.way) {
         (
@@ -104,7 +104,7 @@ pub fn kind(step: &Step) -> Option<Seen> {
     })
 }
 
-/// What is noted of a clock that is moved to where it belongs.
+/// The note of a step that resets a clock to the correct time.
 const CLOCK_RIGHT: &str = "+0 s";
 
 fn strike(record: &mut Record, blow: &Blow) {
@@ -135,7 +135,7 @@ fn strike(record: &mut Record, blow: &Blow) {
     }
 }
 
-/// From looks to changes.
+/// Converts the polled samples into the record's status changes.
 fn stand(record: &mut Record, sightings: &[Sighting]) {
     let mut last: BTreeMap<&str, (Role, u64)> = BTreeMap::new();
     for Sighting { at, node: name, term, leads, applied, .. } in sightings {

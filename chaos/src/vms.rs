@@ -39,7 +39,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const IMAGE: &str = "guest";
 const FLAVOR: &str = "tiny";
 
-/// Has the city take in the image and run so many VMs of it: v1, v2, …
+/// Uploads the guest image and creates the plan's VMs from it: v1, v2, …
 pub fn supply(city: &Testbed, guest: &Path, plan: &CityPlan) -> Result<()> {
     let asked = city.members.keys().next().context("there is no city")?.clone();
     let about = ImageUpload { name: IMAGE.into(), visibility: Visibility::Public, ..ImageUpload::default() };
@@ -110,7 +110,7 @@ pub fn node(city: &Testbed) -> Option<String> {
     vm?.node.map(|node| node.name)
 }
 
-/// Waits until every VM runs exactly once, where the city says. What is wrong otherwise.
+/// Waits until every VM runs exactly once, on the reported node. Returns the violation otherwise.
 pub fn verdict(city: &Testbed) -> Option<String> {
     let mut trouble = None;
     let well = wait_until(SOON, || {
@@ -132,13 +132,13 @@ fn misplaced(city: &Testbed) -> Result<Option<String>> {
             return Ok(Some(format!("vm {id} is {phase:?} on {node:?}, and has processes on {on:?}")));
         }
     }
-    // Otherwise nothing would be judged by epochs, and nobody would notice.
+    // An unknown epoch would silently disable the epoch check.
     let unknown = processes.iter().find(|(process, _)| epoch(process).is_none());
     Ok(unknown
         .map(|(process, on)| format!("vm {} runs on {on} with an epoch that cannot be read", process.uuid)))
 }
 
-/// Whether a VM is back as soon as it had to. `restarted`: from the fault to the first new process of one.
+/// Reports a VM that missed `vms_back_ms`. `restarted` is the time from the fault to the first new VM process.
 pub fn late(step: &Step, restarted: Option<Micros>) -> Option<String> {
     let (word, within_ms) = (step.fault.word(), step.vms_back_ms?);
     let Some(after_ms) = restarted.map(|after| after / 1000) else {
@@ -153,7 +153,7 @@ pub fn late(step: &Step, restarted: Option<Micros>) -> Option<String> {
     }
 }
 
-/// Those on the city's servers, with the server's name.
+/// Selects the processes on the city's servers, each with its server's name.
 fn ours(city: &Testbed, processes: Vec<VmProcess>) -> Vec<(VmProcess, String)> {
     let servers = &city.servers.servers;
     let on =
@@ -164,19 +164,19 @@ fn ours(city: &Testbed, processes: Vec<VmProcess>) -> Vec<(VmProcess, String)> {
 /// A VM's process on a server, as long as it was seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sighting {
-    /// Its id.
+    /// The VM's id.
     pub vm: String,
     pub server: String,
-    /// Zero where nobody could tell.
+    /// The process's epoch, or zero if unknown.
     pub epoch: u64,
     pub from: Micros,
     pub to: Micros,
 }
 
-/// From one moment to another.
+/// A start time and an end time.
 type Span = (Micros, Micros);
 
-/// A process that was not seen for so long did not run meanwhile: three looks.
+/// A process that was not seen for this long (three polls) did not run meanwhile.
 const UNSEEN_MAX: Micros = 150_000;
 
 /// Ids and names of all VMs; none if nobody answers.
@@ -194,7 +194,7 @@ fn epoch(process: &VmProcess) -> Option<u64> {
     definition.split_once(" epoch=\"")?.1.split_once('"')?.0.parse().ok()
 }
 
-/// A VM with one epoch on two servers.
+/// Reports a VM that runs on two servers with the same epoch.
 fn twins(running: &[(u64, &VmProcess)]) -> Option<String> {
     let mut servers = BTreeMap::new();
     running.iter().find_map(|(epoch, VmProcess { uuid, namespace, .. })| {
@@ -203,7 +203,7 @@ fn twins(running: &[(u64, &VmProcess)]) -> Option<String> {
     })
 }
 
-/// What was seen so far.
+/// The observations of VM processes so far.
 #[derive(Debug, Default)]
 struct Seen {
     /// From when to when each process ran, by pid and namespace, with its VM.
@@ -212,7 +212,7 @@ struct Seen {
     first: BTreeMap<u32, Micros>,
     /// From when to when a VM had two processes that could run.
     doubles: Vec<(Micros, Micros)>,
-    /// What each process ran with, by pid.
+    /// Each process's epoch, by pid.
     epochs: BTreeMap<u32, u64>,
     /// VMs that ran on two servers with one epoch.
     twins: BTreeSet<String>,
@@ -243,14 +243,14 @@ impl Seen {
     }
 }
 
-/// Looks at the VMs' processes while things happen.
+/// Polls the VMs' processes during a run.
 pub struct VmWatch {
     seen: Arc<Mutex<Seen>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Nothing panics while it holds this lock, so what is inside is whole.
+/// Ignores poisoning: no holder of this lock panics, so the data is consistent.
 fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
     seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
@@ -264,7 +264,7 @@ impl VmWatch {
         let thread = std::thread::spawn(move || {
             let mut double = None;
             while !told.load(Ordering::Relaxed) {
-                // A look that fails is no look: the next one follows at once.
+                // Skip a failed poll: the next one follows shortly.
                 let Ok(mut processes) = vm_processes() else { continue };
                 processes.retain(|process| servers.contains(&process.namespace) && !process.is_stopped());
                 let at = clock.now();
@@ -281,7 +281,7 @@ impl VmWatch {
         Self { seen, stop, thread: Some(thread) }
     }
 
-    /// Everything that ran on these servers, by namespace.
+    /// All VM processes seen on `servers`, which maps namespaces to names.
     pub fn sightings(&self, servers: &BTreeMap<u64, String>) -> Vec<Sighting> {
         let seen = lock(&self.seen);
         let mut sightings = Vec::new();
@@ -295,12 +295,12 @@ impl VmWatch {
         sightings
     }
 
-    /// What is wrong, whenever it was: VMs that ran on two servers with one epoch.
+    /// The VMs that ever ran on two servers with the same epoch.
     pub fn twins(&self) -> BTreeSet<String> {
         lock(&self.seen).twins.clone()
     }
 
-    /// From a moment to the first process that had not been seen before.
+    /// Time from `at` until the first new VM process.
     pub fn restarted(&self, at: Micros) -> Option<Micros> {
         lock(&self.seen).first.values().filter(|first| **first >= at).min().map(|first| first - at)
     }
@@ -317,7 +317,7 @@ impl Drop for VmWatch {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A panic there was told by itself.
+            // A panic in the thread has already been printed.
             let _ = thread.join();
         }
     }

@@ -20,13 +20,13 @@ pub fn watch(city: &Testbed) -> Result<RecordWatch> {
     Ok(records)
 }
 
-/// A server with a copy, other than the VM's.
+/// A server with a replica, other than the VM's server.
 pub fn copy_node(city: &Testbed) -> Option<String> {
     let home = vms::node(city)?;
     find(city).ok()?.spec.replicas.into_iter().map(|copy| copy.node.name).find(|name| *name != home)
 }
 
-/// The volume, if all its copies are current.
+/// The volume, if all its replicas are in sync.
 pub fn whole(city: &Testbed) -> Result<Resource<Volume>> {
     let volume = find(city)?;
     let current = volume.spec.replicas.iter().filter(|copy| copy.in_sync && copy.up).count();
@@ -37,7 +37,7 @@ pub fn whole(city: &Testbed) -> Result<Resource<Volume>> {
     Ok(volume)
 }
 
-/// What is wrong with each copy.
+/// Checks the records on each replica, and returns the violations.
 pub fn verdict(city: &Testbed, records: &RecordWatch) -> Result<Vec<String>> {
     let (acknowledged, mut wrong) = (records.acknowledged(), Vec::new());
     let volume = whole(city)?;

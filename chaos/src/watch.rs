@@ -23,16 +23,16 @@ use crate::{
     history::{Clock, Micros},
 };
 
-/// Four times a second: an election takes longer, and a look costs a node a millisecond.
+/// Poll interval. An election takes longer, and a poll costs a node a millisecond.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A node that is paused does not hold up the others' next look.
+/// Timeout of a poll, so that a paused node does not delay the polls of the others.
 const ANSWER_WITHIN: Duration = Duration::from_millis(200);
 
-/// One node, once.
+/// One sample of a node's Raft status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sighting {
     pub at: Micros,
-    /// The server.
+    /// The server's name.
     pub node: String,
     /// The node's id. A server that was emptied and joined again is another node.
     pub id: String,
@@ -49,12 +49,12 @@ struct Shared {
     stop: AtomicBool,
 }
 
-/// Nothing panics while it holds one of these locks, so what is inside is whole.
+/// Ignores poisoning: no holder of these locks panics, so the data is consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The looking thread.
+/// The polling thread.
 pub struct Watch {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -71,14 +71,14 @@ impl Watch {
         Ok(Self { shared, thread: Some(thread.context("the watching thread cannot be started")?) })
     }
 
-    /// The servers whose sockets are to be asked from now on: they change whenever a server is switched on.
+    /// Updates the sockets to poll, which change whenever a server is switched on.
     pub fn follow(&self, city: &Testbed) {
         let door =
             |name: &String| Some((name.clone(), city.server(name).ok()?.path(crate::city::SOCKET).ok()?));
         *lock(&self.shared.doors) = city.members.keys().filter_map(door).collect();
     }
 
-    /// Everything so far.
+    /// All samples so far.
     pub fn sightings(&self) -> Vec<Sighting> {
         lock(&self.shared.sightings).clone()
     }
@@ -88,7 +88,7 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A panic there was told by itself.
+            // A panic in the thread has already been printed.
             let _ = thread.join();
         }
     }
@@ -114,8 +114,8 @@ async fn look(clock: Clock, node: String, path: PathBuf) -> Option<Sighting> {
     Some(Sighting { at: clock.now(), node, id, term: status.term, leads, applied })
 }
 
-/// Nodes that are in a lower term than one in which they led. Their vote in that one was on their disk by then, so
-/// that this is wrong after a restart, too. The same law as in `sim/`.
+/// Reports nodes whose term is lower than one in which they led. A leader's vote is durable, so this
+/// invariant holds across restarts too. `sim/` checks the same.
 pub fn terms_gone_back(sightings: &[Sighting]) -> Vec<String> {
     let mut led: BTreeMap<&str, u64> = BTreeMap::new();
     let mut wrong = Vec::new();
@@ -123,7 +123,7 @@ pub fn terms_gone_back(sightings: &[Sighting]) -> Vec<String> {
         let led = led.entry(id).or_default();
         if *term < *led {
             wrong.push(format!("{node} led in term {led} and is back in term {term}"));
-            // Told once, and not of every look that follows.
+            // Report the violation once, not for every later sample.
             *led = 0;
         }
         if *leads {
@@ -154,7 +154,7 @@ mod tests {
         let back = told(&[("a", 5, true), ("a", 4, false), ("a", 4, false)]);
         assert_eq!(back, ["n1 led in term 5 and is back in term 4"]);
         assert!(told(&[("a", 5, true), ("a", 5, false), ("a", 7, true)]).is_empty());
-        // Another node on the same server, and a term that was only heard of.
+        // No violation: another node on the same server, and a term in which the node did not lead.
         assert!(told(&[("a", 5, true), ("b", 1, false), ("a", 6, false), ("a", 5, false)]).is_empty());
     }
 }

@@ -47,22 +47,22 @@ use crate::{
 /// One node's time to answer before the next is asked: short, so that the gap in the acknowledgements is
 /// the city's and not the client's; several times what an answer takes on a busy machine.
 const TRY_WITHIN: Duration = Duration::from_millis(500);
-/// Longer than any outage but those that last on purpose.
+/// Time limit of a request with its retries, longer than any outage except the deliberate ones.
 const REQUEST_WITHIN: Duration = Duration::from_secs(20);
-/// A password is hashed for it, which is slow on purpose.
+/// Timeout of a login, whose password hash is deliberately slow.
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
-/// A request that is refused for its token after so many tries is refused for good.
+/// Number of attempts after which the refusal of a token is final.
 const LOGINS_MAX: u32 = 20;
-/// Between two tries.
+/// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Some hundred requests at the usual load.
+/// Lifetime of a register: some hundred requests at the usual load.
 pub const REGISTER_LIFE: Duration = Duration::from_secs(10);
 
 struct Shared {
     load: Load,
     clock: Clock,
     access: Access,
-    /// What they judge certificates by.
+    /// The clock with which clients validate certificates.
     time: Arc<dyn TimeProvider>,
     stop: AtomicBool,
     /// The access token: none at first, and it ends when the node that signed it leaves.
@@ -70,19 +70,19 @@ struct Shared {
     /// Clients of the nodes that may be asked, by server; without a token.
     nodes: Mutex<Vec<(String, Client)>>,
     history: Mutex<History>,
-    /// Makes values, names and first nodes differ.
+    /// Source of unique values and names, which also rotates the first node to try.
     counter: AtomicU64,
     /// Projects that are registers, by id.
     registers: Mutex<BTreeSet<String>>,
-    /// Where there is a database.
+    /// The database under test, if any.
     database: Option<Database>,
-    /// Rows of it that were said to be safe.
+    /// The database's acknowledged rows.
     rows: Mutex<Vec<Row>>,
-    /// The greatest number in it, as clients were told, and when they asked.
+    /// The highest row number that each read returned, and when the read started.
     greatest: Mutex<Vec<Row>>,
 }
 
-/// Nothing panics while it holds one of these locks, so what is inside is whole.
+/// Ignores poisoning: no holder of these locks panics, so the data is consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
@@ -94,7 +94,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Starts them in that network namespace, with no node to ask yet.
+    /// Starts the clients in their network namespace, with no nodes yet.
     pub fn start(load: &Load, city: &Testbed, clock: Clock, database: Option<Database>) -> Result<Self> {
         let shared = Arc::new(Shared {
             load: load.clone(),
@@ -117,7 +117,7 @@ impl Workload {
         let network = File::open(city.network()).context("the servers' network cannot be opened")?;
         let inside = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("clients".into()).spawn(move || {
-            // This thread alone moves; a process is where its first thread is.
+            // Only this thread enters the namespace; the process stays in that of its main thread.
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))
                 .context("the servers' network cannot be entered")?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -127,7 +127,7 @@ impl Workload {
         Ok(Self { shared, thread: Some(thread.context("the clients' thread cannot be started")?) })
     }
 
-    /// From now on this node is asked too.
+    /// Adds a node to those that clients send requests to.
     pub fn add_node(&self, server: &str, address: String) -> Result<()> {
         let (authority, time) = (&self.shared.access.ca_certificate, self.shared.time.clone());
         let client = Client::https_at([address], authority, time)?;
@@ -144,17 +144,17 @@ impl Workload {
         lock(&self.shared.history).acknowledged().last().copied().unwrap_or(0)
     }
 
-    /// Rows of the database that were said to be safe.
+    /// The database's acknowledged rows.
     pub fn rows(&self) -> Vec<Row> {
         lock(&self.shared.rows).clone()
     }
 
-    /// The greatest number in the database, as readers were told, and when they asked.
+    /// The highest row number that each read returned, and when the read started.
     pub fn greatest(&self) -> Vec<Row> {
         lock(&self.shared.greatest).clone()
     }
 
-    /// Ends the clients when their requests are answered, and gives what they saw, with the registers.
+    /// Stops the clients after their pending requests. Returns the history and the registers.
     pub fn end(mut self) -> Result<(History, Vec<String>)> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().expect("only the end takes it");
@@ -174,9 +174,9 @@ impl Drop for Workload {
 enum Outcome<T> {
     Answered(T),
     Refused(String),
-    /// It may have happened.
+    /// The request may have taken effect.
     Unknown,
-    /// It cannot have happened.
+    /// The request cannot have taken effect.
     NotSent,
 }
 
@@ -210,8 +210,8 @@ impl Shared {
         sleep(Duration::from_millis(self.load.pace_ms)).await;
     }
 
-    /// Asks one node after the other until one answers. Says when the last try began, and how many
-    /// there were.
+    /// Tries the nodes in turn until one responds. Also returns the start of the last attempt, and the number
+    /// of attempts.
     async fn ask<T, F>(&self, request: impl Fn(Client, u32) -> F) -> (Outcome<T>, Micros, u32)
     where
         F: Future<Output = Result<T, ClientError>>,
@@ -249,7 +249,7 @@ impl Shared {
         }
     }
 
-    /// Gets another token, unless somebody has got one since this one was used.
+    /// Gets a new token, unless another client has already replaced `used`.
     async fn log_in(&self, client: &Client, used: &str) {
         let mut token = self.token.lock().await;
         if *token != used {
@@ -260,13 +260,13 @@ impl Shared {
             password: self.access.password.clone(),
             lifetime_s: None,
         };
-        // No answer: the next request is refused again, and tries again.
+        // If the login fails, the next request is refused too and retries it.
         if let Ok(made) = client.clone().with_deadline(LOGIN_WITHIN).login(&request).await {
             *token = made.token;
         }
     }
 
-    /// Sends a change and writes down how it went.
+    /// Sends a change and records its outcome in the history.
     async fn change<F>(&self, client: String, what: What, request: impl Fn(Client, u32) -> F)
     where
         F: Future<Output = Result<(), ClientError>>,
@@ -306,7 +306,7 @@ impl Shared {
         }
     }
 
-    /// A project with a quota of no VMs; none when the city does not answer.
+    /// Creates a project with a VM quota of 0. Returns `None` if the city does not respond.
     async fn make_register(&self, lane: usize) -> Option<String> {
         let id = Uuid::new_v4().to_string();
         let quota = QuotaSet { vms: Some(0), ..QuotaSet::default() };
@@ -333,7 +333,7 @@ impl Shared {
                 self.record(Request { client, begun, ended: Some(begun), tries: 1, what });
                 None
             }
-            // Nobody uses it, whether it is there or not.
+            // The project may exist, but no client will use it.
             Outcome::Unknown | Outcome::NotSent => None,
         }
     }
@@ -357,7 +357,7 @@ impl Shared {
                 let register = register.clone();
                 async move { client.get_quota(&register).await }
             };
-            // A repeated read is a new one: the narrower its time, the more it proves.
+            // Record only a read's last attempt: a narrower interval proves more.
             let (outcome, begun, tries) = self.ask(read).await;
             let ended = Some(self.clock.now());
             let what = match outcome {
@@ -396,7 +396,7 @@ impl Shared {
 }
 
 impl Shared {
-    /// How these requests end does not matter: what they leave behind does.
+    /// Grows the Raft log with large keypairs. The requests' outcomes are ignored.
     async fn ballast(self: Arc<Self>) {
         while !self.is_over() {
             let id = Uuid::new_v4().to_string();
@@ -424,12 +424,12 @@ const BALLAST_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAA
 /// A key's line may have 8 KiB.
 const BALLAST_BYTES: usize = 8000;
 
-/// The token is not, or no longer, known.
+/// Whether the error means that the token is not, or no longer, valid.
 fn is_stranger(error: &ClientError) -> bool {
     error.problem().is_some_and(|problem| problem.status == 401)
 }
 
-/// The city said no, for good. Everything else is repeated.
+/// Whether the error is a final refusal. All other errors are retried.
 fn is_refusal(error: &ClientError) -> bool {
     match error {
         ClientError::Problem(problem) => problem.status < 500 && problem.status != 429,

@@ -8,7 +8,7 @@ use scp_servers::{pause, wait_until};
 use super::{Database, LOOK_EVERY, NAME};
 use crate::city::{SOON, Testbed};
 
-/// MariaDB knows whole seconds.
+/// MariaDB's timestamps have a resolution of one second.
 const ROUNDED_MS: u64 = 1000;
 const RESTORED: &str = "alone";
 
@@ -18,7 +18,7 @@ fn show(city: &Testbed, asked: &str, name: &str) -> Option<v1::Database> {
     found.ok().map(|database| database.spec)
 }
 
-/// Whether a row that was written then is in the database, or in what was set aside of it.
+/// Whether a row written at `at` is in the database or in its diverged transactions.
 pub fn find_alone(city: &Testbed, database: &Database, row: i64, at: Timestamp) -> Result<bool> {
     let asked = city.members.keys().next().context("there is no city")?;
     let node = city.local(asked)?;

@@ -14,18 +14,18 @@ use tokio_postgres::{Config, NoTls, SimpleQueryMessage};
 
 use super::{Engine, NAME};
 
-/// Longer than the proxy holds a new client.
+/// Connection timeout, longer than the proxy holds a new client.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(12);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 const BUFFER_BYTES: usize = 64 << 10;
 
 enum Client {
     Postgres(tokio_postgres::Client),
-    /// It blocks, so it speaks on threads for that.
+    /// The MySQL client blocks, so its calls run on blocking threads.
     Mysql(Arc<Mutex<Conn>>),
 }
 
-/// It ends when it is dropped.
+/// A database connection, closed on drop.
 pub struct Session {
     client: Client,
     carried: Vec<JoinHandle<()>>,
@@ -47,7 +47,7 @@ impl Session {
 
     async fn postgres(console: Console, password: &str) -> Result<Self> {
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-        // How it ends is seen by the client.
+        // Ignore the tunnel's result: the database client notices a failure.
         let way = tokio::spawn(async move { drop(console.carry(far).await) });
         let mut config = Config::new();
         config.user(NAME).password(password).dbname(NAME);
@@ -78,7 +78,7 @@ impl Session {
         Ok(session(Client::Mysql(Arc::new(Mutex::new(connection)))))
     }
 
-    /// Numbers that the statement answers with.
+    /// Executes a statement and returns the numbers in its result.
     pub async fn ask(&self, statement: String) -> Result<Vec<i64>> {
         let asked = async {
             match &self.client {

@@ -16,10 +16,10 @@ use crate::{
     database,
 };
 
-/// Where a node mounts what its members keep, each in a directory of its own.
+/// The directory in which a node mounts the disk of each database member.
 pub const DATABASES: &str = "/run/scp/databases";
 
-/// The primary's server loses power while one replica lags. That one would win a tie, and must not take over.
+/// Cuts the primary's power while one replica lags. That replica would win a tie, and must not take over.
 pub fn lose_primary_with_lag(city: &mut Testbed, primary: &str, lag: Duration) -> Result<String> {
     let replicas = city.members.iter().filter(|(name, _)| *name != primary);
     let behind = replicas.max_by_key(|(_, id)| *id).context("there is no replica")?.0.clone();
@@ -51,14 +51,14 @@ pub fn while_lagging(
     nft(city, behind, "delete table inet lag")
 }
 
-/// Takes all space that members have.
+/// Fills the disks of all database members on a server.
 pub fn fill_all(city: &Testbed, name: &str) -> Result<()> {
     let disks = disks(city, name)?;
     ensure!(!disks.is_empty(), "no member of a database is on {name}");
     disks.iter().try_for_each(|filler| fill(filler))
 }
 
-/// Gives it back.
+/// Frees the space that `fill_all` took.
 pub fn empty_all(city: &Testbed, name: &str) -> Result<()> {
     for filler in disks(city, name)? {
         match fs::remove_file(&filler) {
@@ -72,13 +72,13 @@ pub fn empty_all(city: &Testbed, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Otherwise the file would fill the machine's own disk.
+/// Whether `dir` is a mount point. If not, a filler file would fill the machine's own disk.
 fn is_mounted(dir: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
     device(dir).is_some() && device(dir) != dir.parent().and_then(device)
 }
 
-/// What takes the space, one file for each member.
+/// Paths of the filler files, one for each member.
 fn disks(city: &Testbed, name: &str) -> Result<Vec<PathBuf>> {
     let databases = city.server(name)?.path(DATABASES)?;
     let entries = fs::read_dir(&databases).context("the server has no databases")?;

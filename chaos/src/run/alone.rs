@@ -10,13 +10,13 @@ use crate::{
     scenario::{Fault, Step},
 };
 
-/// Nobody else writes a number like that.
+/// The row's number, which no other client writes.
 const ROW: i64 = -1;
-/// Longer than a transaction takes that somebody confirms.
+/// Commit timeout, longer than a commit takes when a replica confirms it.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
 impl Run {
-    /// A client on the server of the primary, which is connected before that is cut off.
+    /// Connects a client on the primary's server, before that server is partitioned.
     pub(super) fn neighbour(&self, step: &Step, targets: &[String]) -> Option<Session> {
         let database = self
             .database
@@ -37,8 +37,8 @@ impl Run {
         }
     }
 
-    /// Whether it is neither in the database nor in what was set aside. MariaDB writes few transactions that nobody confirms, and
-    /// this one may not be among them.
+    /// Reports the row if it is neither in the database nor in the diverged transactions. MariaDB is not
+    /// checked: it writes only a few unconfirmed transactions, and this row may not be among them.
     pub(super) fn lost_alone(&self, database: &Database) -> Option<String> {
         if database.engine == Engine::Mysql {
             return None;

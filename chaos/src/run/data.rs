@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Run {
-    /// Why the next fault would meet data that has not recovered from the last one.
+    /// Reports a replica that has not yet recovered from the last fault.
     pub(super) fn missing_copy(&self) -> Option<String> {
         let of_volume = self.records.as_ref().and_then(|_| volume::whole(&self.city).err());
         let of_database = || self.database.as_ref().and_then(|_| database::whole(&self.city).err());
@@ -33,9 +33,9 @@ impl Run {
         }
     }
 
-    /// Until rows and records are acknowledged again, and the city is healthy.
+    /// Waits until rows and records are acknowledged again, and the city is healthy.
     pub(super) fn settle_with_data(&mut self, load: &Workload, after: &str) -> Option<Micros> {
-        // More than one: the first may have been on its way before the fault.
+        // Wait for two rows: the first may have been in flight before the fault.
         let rows = load.rows().len() + 2;
         if self.database.is_some() && wait_until(SOON, || (load.rows().len() >= rows).then_some(())).is_none()
         {
@@ -48,7 +48,7 @@ impl Run {
         self.settle(after)
     }
 
-    /// The longest time since then for which the guest wrote nothing.
+    /// Describes the guest's longest pause between writes after `since`.
     pub(super) fn guest_pause(&self, since: Micros) -> Option<String> {
         let since = now() - Duration::from_micros(self.clock.now() - since);
         let pause = self.records.as_ref()?.acknowledged().longest_pause(since)?;

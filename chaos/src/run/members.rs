@@ -9,11 +9,11 @@ use scp_servers::{pause, wait_until};
 use super::{LOOK_EVERY, Run};
 use crate::{city::SOON, copies, database, fault::databases, scenario::Damage};
 
-/// A copy from a member's last second is not recognized as outdated.
+/// Age of the restored backup. A copy from a member's last second is not recognized as outdated.
 const BACKUP_AGE: Duration = Duration::from_secs(5);
-/// Too short for the lagging standby to count as lost.
+/// The standby's lag, too short for it to count as lost.
 const LAG: Duration = Duration::from_millis(1500);
-/// Several times as long as a failover takes.
+/// How long the primary stays off: several times the duration of a failover.
 const WITHOUT_PRIMARY: Duration = Duration::from_secs(20);
 
 impl Run {

@@ -14,13 +14,13 @@ use crate::{
     workload::Workload,
 };
 
-/// Replicas of the released programs are converted after the upgrade, one after the other.
+/// Time limit for converting the released version's replicas, one at a time, after the upgrade.
 const CONVERTED_WITHIN: Duration = Duration::from_secs(120);
-/// Acknowledged after the backup and before the damage.
+/// Number of records acknowledged between the backup and the damage.
 const RECORDS_AT_RISK: usize = 50;
 
 impl Run {
-    /// Says what is worth reporting.
+    /// Damages a replica or member, or awaits a hung process's replacement. Returns a note for the report, if any.
     pub(super) fn play_on_data(
         &mut self,
         step: &Step,
@@ -90,7 +90,7 @@ impl Run {
             self.back_up(name)?;
         }
         self.records()?.wait_for(RECORDS_AT_RISK)?;
-        // Both at one instant, so that neither replica becomes stale.
+        // Both servers go off at the same instant, so that neither replica becomes stale.
         let off = if step.without_others { vec![name, &other] } else { vec![name] };
         off.iter().try_for_each(|name| self.city.server(name)?.set_cable(false))?;
         off.iter().try_for_each(|name| self.city.power_off(name))?;
@@ -110,7 +110,7 @@ impl Run {
         Ok(format!("{damage:?}, then {other} was lost"))
     }
 
-    /// As from a snapshot of the running server.
+    /// Backs up the server's data, like a snapshot of the running server.
     fn back_up(&self, name: &str) -> Result<()> {
         self.city.server(name)?.set_frozen(true)?;
         let copied = copies::copy(&copies::data(&self.city, name)?, &copies::backup(&self.city, name)?);

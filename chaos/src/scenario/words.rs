@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-/// What goes wrong, or is done to the city.
+/// A fault, or an operator's action on the city.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
@@ -39,7 +39,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// As the scenario writes it.
+    /// The fault's keyword in a scenario file.
     pub fn word(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -75,7 +75,7 @@ impl Fault {
         }
     }
 
-    /// Whether there is nothing to take back.
+    /// Whether the fault is never reverted.
     pub fn is_final(self) -> bool {
         match self {
             Self::Clock
@@ -112,32 +112,32 @@ impl Fault {
     }
 }
 
-/// Whom it meets: found out when the step begins.
+/// The servers that a fault affects, resolved when the step starts.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
 pub enum Target {
     Leader,
-    /// A node that does not lead, by chance.
+    /// A random node other than the leader.
     Follower,
-    /// Any node, by chance.
+    /// A random node.
     Random,
-    /// All at once.
+    /// All nodes at the same time.
     All,
     /// More than half of the nodes at once, the leader among them.
     Majority,
-    /// The one that runs the first VM.
+    /// The node that runs the first VM.
     VmNode,
-    /// Another one that has a copy of its disk.
+    /// A node with a replica of the first VM's disk, but not the VM.
     CopyNode,
-    /// The one that takes the database's writes.
+    /// The node of the database's primary.
     Primary,
-    /// One of the two others.
+    /// The node of one of the database's two standbys.
     Standby,
-    /// The primary's and the leader at once; where they are one server, it and another.
+    /// The primary's node and the leader together; if they are one server, that server and another.
     PrimaryAndLeader,
-    /// Of a cut, as `peers`: where clients are.
+    /// The clients' host, as the `peers` of a cut.
     Clients,
-    /// All, one after the other.
+    /// All nodes, one after the other.
     Each,
     /// The server of this name: n1, n2, …
     Named(String),
@@ -169,20 +169,20 @@ impl From<String> for Target {
 pub enum Damage {
     /// The server's data directory is restored from a backup.
     Restore,
-    /// Only its directory of volumes is.
+    /// Only the directory of volumes is restored.
     RestoreVolumes,
     Delete,
     Truncate,
 }
 
-/// Which packets of the target's links.
+/// The direction of the affected packets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Way {
     #[default]
     Both,
-    /// Those that it would receive.
+    /// Packets to the target.
     In,
-    /// Those that it sends.
+    /// Packets from the target.
     Out,
 }

@@ -7,9 +7,9 @@ use tokio::time::timeout;
 use super::{Outcome, Shared, lock};
 use crate::database::{Database, Session};
 
-/// Longer than a failover: then the client asks through another node.
+/// Statement timeout, longer than a failover. The client then tries another node.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(4);
-/// Then the writer tries the next node: this one may be cut off.
+/// Connection timeout. The node may be partitioned, so the writer then tries the next.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
 const READ_EVERY: Duration = Duration::from_millis(100);
 
@@ -24,7 +24,7 @@ impl Shared {
         }
     }
 
-    /// It stays with one node, whatever happens there: the one that is cut off is where an answer could be old.
+    /// Reads through one fixed node, because a partitioned node is where a stale read could occur.
     pub(super) async fn row_reader(self: Arc<Self>, database: Database, node: usize) {
         while !self.is_over() {
             let client = lock(&self.nodes).get(node).map(|(_, client)| client.clone());
@@ -39,7 +39,7 @@ impl Shared {
         }
     }
 
-    /// Until the connection breaks.
+    /// Queries the highest row number until the connection breaks.
     async fn read(&self, session: &Session) {
         while !self.is_over() {
             let asked_at = self.clock.now();
@@ -62,7 +62,7 @@ impl Shared {
         }
     }
 
-    /// Until the connection breaks. A number is used once: a row that is there twice is not this client's doing.
+    /// Writes rows until the connection breaks. No number is reused, so a duplicate is never this client's fault.
     async fn write(&self, session: &Session, number: &mut i64) {
         while !self.is_over() {
             *number += 1;

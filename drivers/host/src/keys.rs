@@ -155,7 +155,7 @@ impl Keyring {
     /// The passphrase with which a VM's TPM encrypts its state. `name.resource` is the VM's id.
     pub fn tpm_passphrase(&self, name: KeyName) -> Result<Zeroizing<[u8; 64]>, Locked> {
         let mut passphrase = self.derive(name, "tpm", &[])?;
-        // Printable, with 6 bits in each byte.
+        // Make the passphrase printable, with 6 bits in each byte.
         passphrase.iter_mut().for_each(|byte| *byte = b'0' + *byte % 64);
         Ok(passphrase)
     }

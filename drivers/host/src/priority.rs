@@ -29,7 +29,7 @@ const BACKGROUND_WEIGHT: u64 = 50;
 #[derive(Clone, Copy)]
 struct Class {
     nice: i32,
-    /// Within the best-effort I/O class, from 0 (highest) to 7. The idle class could starve for ever.
+    /// Priority within the best-effort I/O class, from 0 (highest) to 7. The idle class could starve for ever.
     io_level: i32,
     oom_score_adj: i32,
 }

@@ -270,7 +270,7 @@ mod tests {
         let mut heard = [0; 5];
         from.read_exact(&mut heard).await.expect("what is typed arrives");
         assert_eq!(&heard, b"hello");
-        // When the last one leaves, so does the connection.
+        // The connection closes when the last viewer leaves.
         drop((viewers, again));
         assert_eq!(from.read(&mut heard).await.expect("the connection ends in order"), 0);
         let mut next = consoles.attach(VM, &guest.socket()).await.expect("has room");

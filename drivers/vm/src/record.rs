@@ -39,7 +39,7 @@ pub struct Record {
     /// Digest of the settings from which the domain was defined, excluding the generation and the reboot
     /// count.
     pub definition: Digest,
-    /// The fingerprint of its CPU model.
+    /// The fingerprint of the guest's CPU model.
     pub cpu: Option<u64>,
     /// The guest was started on another node.
     pub is_migrated: bool,

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
     use crate::domain_xml::tests::order;
 
-    /// What a reader other than the writer finds in the volume.
+    /// Reads a file from the volume with an independent FAT reader.
     fn read_back(volume: &[u8], name: &str) -> Vec<u8> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("seed.img");
@@ -239,7 +239,7 @@ mod tests {
         fn a_quoted_value_is_one_line_of_printable_ascii(text: String) {
             let quoted = quoted(&text);
             prop_assert!(quoted.chars().all(|c| matches!(c, ' '..='~')));
-            // No quote inside ends it early.
+            // No inner quote ends the scalar early.
             let inner = &quoted[1..quoted.len() - 1];
             let mut escaped = false;
             for c in inner.chars() {

@@ -35,7 +35,7 @@ enum Peer {
     /// Sends fewer bytes.
     Short,
     Silent,
-    /// Answers so many requests, then no more.
+    /// Answers this many requests, then no more.
     DiesAfter(usize),
 }
 
@@ -82,7 +82,7 @@ impl ChunkSource for Peers {
     async fn fetch(&self, from: NodeId, digest: Digest, bytes_max: u64) -> Result<Bytes, DriverError> {
         let now = self.at_once.fetch_add(1, Ordering::SeqCst) + 1;
         self.at_once_max.fetch_max(now, Ordering::SeqCst);
-        // On the wire for a moment, so that fetches which may overlap do.
+        // Delay the response, so that concurrent fetches really overlap.
         tokio::time::sleep(Duration::from_millis(20)).await;
         self.at_once.fetch_sub(1, Ordering::SeqCst);
         let away = || Err(DriverError::retryable("fetching", "the node is away"));
@@ -186,7 +186,7 @@ async fn nothing_of_a_broken_upload_is_left() {
     let broken = [Ok(Bytes::from(disk(2))), Err(std::io::Error::other("the user went away"))];
     let taken = images.take(IMAGE, futures::stream::iter(broken)).await;
     assert!(matches!(taken, Err(TakeError::Broken(_))), "{taken:?}");
-    // Collected on a blocking thread, which the next disk access may overtake.
+    // Garbage collection runs on a blocking thread, so it may not have finished yet.
     let gone = || files_under(&dir.path().join("chunks")).is_empty();
     support::until("the chunks are collected", gone);
     assert_eq!(images.observe().await, Ok(vec![]));
@@ -247,7 +247,7 @@ async fn a_fetch_goes_on_where_it_stopped_also_after_a_restart() {
         "the fourth was the manifest"
     );
     assert_eq!(progress.bytes, content.size_bytes);
-    // The last chunk, which is shorter, may be one of them.
+    // The fetched chunks may include the last one, which is shorter.
     assert!((2 * CHUNK_BYTES + 1..=3 * CHUNK_BYTES).contains(&progress.bytes_held), "{progress:?}");
     drop(images);
     fs::write(dir.path().join("own/tmp/7"), b"half-written").expect("writes");
@@ -291,7 +291,7 @@ async fn a_node_whose_index_is_deleted_comes_back_whole() {
     assert_eq!(images.carry_out(&ensure(&content, &[])).await, Ok(vec![HELD]));
     assert_eq!(images.scrub().await.expect("reads").images_damaged, []);
     drop(images);
-    // A damaged index is as good as none.
+    // A damaged index is treated like a missing one.
     for file in files_under(&dir.path().join("index")) {
         fs::write(file, b"nonsense").expect("writes");
     }

@@ -179,7 +179,7 @@ fn guests_run_on_while_libvirtd_restarts_and_are_found_again() {
         let (before, pid) = (fact(&driver, vm).await, RealWorld::pid(vm));
         while events.try_recv().is_ok() {}
         world.daemons.restart_libvirtd();
-        // The driver connects again by itself and tells what it finds.
+        // The driver reconnects by itself and reports the domains that it finds.
         loop {
             match events.recv().await.expect("the driver lives") {
                 Fact::Vm(fact) if fact.vm == vm => break assert_eq!(fact.run, RunState::Running),
@@ -200,7 +200,7 @@ fn concurrent_calls_outlast_a_libvirtd_that_hangs() {
         driver.observe().await.expect("libvirtd runs");
         world.daemons.signal_libvirtd("-STOP");
         let mut calls = tokio::task::JoinSet::new();
-        // Until the keepalive has ended the first call.
+        // Continue until the keepalive has failed the first call.
         for _ in 0..12 {
             let driver = driver.clone();
             calls.spawn(async move { driver.observe().await.is_ok() });
@@ -268,7 +268,7 @@ fn a_paused_guest_goes_on_and_a_power_cut_starts_nothing_by_itself() {
         assert_eq!(fact(&driver, vm).await.map(|fact| fact.run), Some(RunState::Paused));
         assert_eq!(driver.carry_out(&ensure).await, Ok(vec![Fact::Vm(started)]), "it goes on where it was");
         assert_eq!(RealWorld::pid(vm), pid);
-        // A paused guest cannot obey: it is not waited for.
+        // A paused guest cannot shut down, so the driver does not wait for it.
         run("virsh", &["suspend", &vm.to_string()]);
         let stop = Op::StopVm { vm, epoch: Epoch(1), generation: 1, grace_ms: u64::MAX };
         driver.carry_out(&stop).await.expect("stops at once");
@@ -300,7 +300,7 @@ fn what_a_guest_has_is_open_to_qemu_and_root_alone() {
         let files = ["overlay.qcow2", "seed.img", "console.log", "base.img"];
         assert_eq!(files.map(mode), [0o600, 0o600, 0o600, 0o440]);
 
-        // As an earlier release left them.
+        // Set the permissions that an earlier release used.
         run("chmod", &["644", dir.join("overlay.qcow2").to_str().expect("UTF-8")]);
         drop(world.connect().await);
         assert_eq!(files.map(mode), [0o600, 0o600, 0o600, 0o440]);

@@ -43,7 +43,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Set in the benchmark's own network.
+/// Environment variable that is set inside the benchmark's namespaces.
 const INSIDE: &str = "SCP_BENCH_INSIDE";
 const OURS: ResourceId = ResourceId::from_u128(1);
 const QCOW2: ResourceId = ResourceId::from_u128(2);
@@ -60,7 +60,7 @@ const LOADS: [(&str, &str, &str, Option<f64>); 5] = [
     ("plain_4k_depth_16", "--rw=randwrite --bs=4k --iodepth=16", "file", Some(0.25)),
     ("sequence_1m", "--rw=write --bs=1m --iodepth=4", "qcow2", Some(1.5)),
 ];
-/// By then a replica has cleaned its regions, and has dropped their checksums from memory.
+/// Idle time after which a replica has cleaned its regions and dropped their checksums from memory.
 const IDLE_AFTER: Duration = Duration::from_secs(25);
 const IDLE_MIB_MAX: f64 = 32.0;
 
@@ -144,7 +144,7 @@ fn enter() -> Result<()> {
     let mut unshare = Command::new("unshare");
     unshare.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     unshare.args(["sh", "-ec", r#"ip link set lo up; "$0""#]).arg(env::current_exe()?);
-    // As `scpd` sets it.
+    // Use the same allocator setting as `scpd`.
     let status = unshare.env(INSIDE, "1").env("MIMALLOC_PURGE_DELAY", "10000").status()?;
     if status.success() {
         Ok(())
@@ -160,7 +160,7 @@ struct Side {
 }
 
 impl Side {
-    /// Its running processes. A head and its local replica are one.
+    /// The target's running processes. A head and its local replica share one.
     fn processes(&self) -> Result<BTreeSet<PathBuf>> {
         let dir = |file: &PathBuf| {
             let pid =
@@ -170,7 +170,7 @@ impl Side {
         self.pid_files.iter().map(dir).collect()
     }
 
-    /// The CPU time of its processes, and that of every `fio` that has ended.
+    /// The CPU time of the target's processes, and that of every `fio` that has ended.
     fn cpu_us(&self) -> Result<[f64; 2]> {
         // In proc(5), fields 14 and 15 are a process's own times, and 16 and 17 those of its children. A tick has 10 ms.
         let us = |process: &Path, field: usize| -> Result<f64> {
@@ -229,7 +229,7 @@ async fn start_volume(nodes: &[Node; 2], volume: ResourceId, format: ReplicaForm
     Ok(Side { options, pid_files: own_pid_files(nodes, volume).into_iter().chain(gates).collect() })
 }
 
-/// Those of the head and both replicas.
+/// The pid files of the head and both replicas.
 fn own_pid_files(nodes: &[Node; 2], volume: ResourceId) -> Vec<PathBuf> {
     let replicas = nodes.iter().map(|node| node.config.paths.copy_pid(volume));
     replicas.chain([nodes[0].config.paths.head_pid(volume)]).collect()
@@ -245,7 +245,7 @@ fn start_ceph(dir: &Path) -> Result<Side> {
     Ok(Side { options: "--ioengine=rbd --pool=rbd --rbdname=v".into(), pid_files })
 }
 
-/// Writes a second, and the target's and `fio`'s CPU time for each.
+/// Returns the writes per second, and the target's and `fio`'s CPU time per write.
 fn fio(side: &Side, load: &str, dir: &Path) -> Result<[f64; 3]> {
     let before = side.cpu_us()?;
     let (rate, writes) = run_fio(side, load, dir)?;
@@ -253,7 +253,7 @@ fn fio(side: &Side, load: &str, dir: &Path) -> Result<[f64; 3]> {
     Ok([rate, (after[0] - before[0]) / writes, (after[1] - before[1]) / writes])
 }
 
-/// Writes a second, and their number.
+/// Returns the writes per second, and the total number of writes.
 fn run_fio(side: &Side, load: &str, dir: &Path) -> Result<(f64, f64)> {
     let options =
         format!("--name=bench --thread --size={SIZE_MIB}m --output-format=json {} {load}", side.options);
@@ -263,7 +263,7 @@ fn run_fio(side: &Side, load: &str, dir: &Path) -> Result<(f64, f64)> {
     if !done.status.success() {
         return Err(format!("fio {options}: {}", String::from_utf8_lossy(&done.stderr)).into());
     }
-    // Its NBD engine greets first.
+    // Skip the message that `fio`'s NBD engine prints before the JSON.
     let begins = done.stdout.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let report: Value = serde_json::from_slice(&done.stdout[begins..])?;
     let number = |name: &str| report["jobs"][0]["write"][name].as_f64().ok_or("fio reports no result");
@@ -300,7 +300,7 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Each load without a snapshot, directly after one, and when all chunks have been saved. Each figure is from one run.
+/// Measures each load once: without a snapshot, directly after one, and when all chunks have been saved.
 fn measure_snapshots(runtime: &Runtime, nodes: &[Node; 2], ours: &Side, dir: &Path) -> Result<()> {
     let wanted = env::var("SCP_BENCH_LOADS").unwrap_or_default();
     let peers: Vec<_> = nodes.iter().map(|node| (node.config.me, node.config.gate.ip())).collect();

@@ -9,7 +9,7 @@
 //! Adding or removing the filter disconnects the head for a few milliseconds; the head reconnects, and the guest waits. If
 //! there is no space for the saved blocks, the reader gets an error and the guest does not.
 //!
-//! That is the way of qcow2. A replica in the platform's format does the same within its process, and its head stays connected.
+//! This applies to qcow2. A replica in the platform's format does the same within its process, and its head stays connected.
 
 use std::{fs, io, path::PathBuf, process::Command};
 
@@ -153,7 +153,7 @@ mod tests {
 
     use crate::copy::Copies;
 
-    /// One more user of the copy, who knows nothing of us: qemu-io.
+    /// Accesses the replica with `qemu-io`, an independent NBD client.
     fn io(socket: &std::path::Path, export: &str, is_reader: bool, command: &str) -> String {
         let mut qemu_io = Command::new("qemu-io");
         let uri = format!("nbd+unix:///{export}?socket={}", socket.display());
@@ -205,7 +205,7 @@ mod tests {
         end(&paths, volume).await.expect("its end");
         assert_eq!(served(&paths, volume), Some(head));
         io(&socket, "5", true, "read -P 2 1M 2M");
-        // Nothing keeps the copy from growing afterwards.
+        // The replica can still grow afterwards.
         copies.ensure(&EnsureReplica { size_mib: 16, ..order }).await.expect("a larger copy");
         io(&socket, "5", false, "write -P 3 8M 8M");
         // A daemon that dies during a snapshot leaves no saved blocks behind.

@@ -9,7 +9,7 @@ use crate::nbd::{
     server,
 };
 
-/// What a peer sends to each side of NBD, as it is and after a valid greeting.
+/// Feeds `bytes` to each side of NBD, both directly and after a valid greeting.
 pub async fn nbd(bytes: &[u8]) {
     let greeted = [b"NBDMAGICIHAVEOPT\0\x03", bytes].concat();
     let peer = |bytes| tokio::io::join(bytes, tokio::io::sink());

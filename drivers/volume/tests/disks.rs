@@ -23,7 +23,7 @@ use support::{in_server, run, until};
 
 const VOLUME: ResourceId = ResourceId::from_u128(7);
 
-/// An id that no other disk has, also not one of a test beside this one.
+/// Returns a disk id that is unique even among concurrent tests.
 fn new_id() -> DiskId {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("it is after 1970");
     DiskId::from_u128(now.as_nanos())
@@ -43,7 +43,7 @@ impl Plugged {
 
 impl Drop for Plugged {
     fn drop(&mut self) {
-        // While it is mounted the kernel only notes that it is to go.
+        // If the device is still mounted, the kernel defers the detach.
         let _ = std::process::Command::new("losetup").args(["--detach", &self.device]).status();
     }
 }
@@ -61,7 +61,7 @@ fn alone(test: &str, body: impl AsyncFnOnce(&Path)) {
     });
 }
 
-/// Reads or writes the copy as its head would.
+/// Reads or writes the replica as its head would.
 fn io(paths: &Paths, command: &str) {
     let uri = format!("nbd+unix:///5?socket={}", paths.copy_socket(VOLUME).display());
     let said = run("qemu-io", &["-f", "raw", "-c", command, &uri]);
@@ -70,7 +70,7 @@ fn io(paths: &Paths, command: &str) {
 
 async fn pull(paths: &Paths, disk: DiskId, plugged: Plugged) {
     process::kill(&paths.running(VOLUME).join("copy.pid")).await.expect("its end");
-    // The kernel closes its files a moment after it.
+    // The kernel closes the process's files a moment after its exit.
     let unmounted = || std::process::Command::new("umount").arg(mountpoint(paths, disk)).status();
     until("nobody uses the disk", || unmounted().expect("umount runs").success());
     drop(plugged);
@@ -181,7 +181,7 @@ fn a_copy_is_on_its_disk_after_a_restart_and_never_begins_anew_while_that_is_mis
             !on_disk.exists() && fs::read_dir(mountpoint(&paths, id)).expect("a directory").next().is_none()
         );
 
-        // It is given up here; when the disk is back its file goes.
+        // The replica is removed now, and its file is deleted when the disk returns.
         copies.remove(VOLUME, Epoch(3)).await.expect("nothing keeps it");
         let plugged = Plugged::new(&file);
         assert_eq!(look(&disks).await.fault, None);
@@ -215,7 +215,7 @@ fn a_disk_with_anything_on_it_is_refused_with_what_empties_it() {
         fs::create_dir_all(&at).expect("a directory");
         run("mount", &[&used.device, at.to_str().expect("UTF-8")]);
         assert!(refused(&used).await.contains(&format!("is mounted at {}", at.display())));
-        // What is said is what helps.
+        // The command that the error suggests must work.
         let why = refused(&used).await;
         let (_, command) = why.split_once("type on its server: ").expect("there is a command");
         run("sh", &["-c", command]);

@@ -86,7 +86,7 @@ pub async fn refuse(client: &mut (impl AsyncWrite + Unpin), status: u16, why: &s
 
 /// A client's `CONNECT`, `GET` or `HEAD`.
 pub struct Request {
-    /// Normalized: a name in lower case, a dotted IPv4 address, or an IPv6 address in brackets.
+    /// The normalized host: a name in lower case, a dotted IPv4 address, or an IPv6 address in brackets.
     pub host: String,
     pub port: u16,
     method: String,

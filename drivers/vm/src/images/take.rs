@@ -216,7 +216,7 @@ impl Drop for Leftovers {
 }
 
 impl Images {
-    /// Takes an image's bytes in: checked, chunked, on disk when this returns. Memory is bounded.
+    /// Imports an image with bounded memory. On return it is validated, chunked and on disk.
     ///
     /// # Errors
     /// Nothing of a refused or broken image is left on disk.
@@ -244,7 +244,7 @@ impl Images {
         self.take_as(TakenAs::File, image, converted).await
     }
 
-    /// The same with the bytes of a disk, whatever they look like.
+    /// Like [`Images::take`] for a raw disk, without format detection.
     ///
     /// # Errors
     /// As [`Images::take`].

@@ -183,7 +183,7 @@ fn explain(error: &Error) -> String {
     }
 }
 
-/// Why the migration is given up.
+/// Waits until the migration must be abandoned, and returns the reason.
 async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &'static str {
     let silence_max = match accelerator {
         Accelerator::Kvm => SILENCE_MAX,

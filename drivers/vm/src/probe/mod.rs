@@ -282,11 +282,11 @@ mod tests {
             .expect("writes");
         assert_eq!(compute(&config(dir.path(), None)).await, Ok(first.clone()));
         assert_eq!(recall(&memory).map(|it| it.why == Some("an earlier failure".into())), Some(false));
-        // A success is not.
+        // A success is not probed again.
         let other = Accelerator::Kvm;
         remember(&memory, &Remembered { accelerator: other, ..known.clone() }).expect("writes");
         assert_eq!(compute(&config(dir.path(), None)).await, Ok(Compute::Kvm));
-        // For another kernel nothing is known, and nothing is left lying about.
+        // The cached result does not apply to another kernel, and the probe leaves no files behind.
         let outdated = Remembered { kernel: "another".into(), accelerator: other, ..known };
         remember(&memory, &outdated).expect("writes");
         assert_eq!(compute(&config(dir.path(), None)).await, Ok(first));

@@ -8,7 +8,7 @@ use std::{
 
 use crate::support::{run, until};
 
-/// The daemons of a server. Dropped, they are ended.
+/// The daemons of a server, which are stopped on drop.
 pub struct Daemons {
     virtlogd: Child,
     libvirtd: Child,

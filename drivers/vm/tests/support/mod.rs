@@ -8,7 +8,7 @@ use std::{
 
 /// Tells the inner run of the test binary which test it is, and that it is inside.
 const INSIDE: &str = "SCP_TEST_SERVER";
-/// Longer than the slowest server takes to start its daemons.
+/// Timeout of every wait, longer than the slowest server takes to start its daemons.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs `body` in a server of its own. Outside, it only waits for the inner run and fails with it.
@@ -34,7 +34,7 @@ fn run_inside(test: &str) {
             "--mount-proc",
             "--propagation=private",
         ])
-        // A shell as the first process: it buries the children of others, on which libvirt waits.
+        // Run a shell as PID 1: it reaps orphaned processes, for whose exit libvirt waits.
         .args(["sh", "-c", "\"$0\" \"$@\"; exit $?"])
         .arg(binary)
         .args(["--exact", test, "--nocapture", "--test-threads=1"])

@@ -61,7 +61,7 @@ pub struct Candidate {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// The head uses it already.
+    /// The head already uses the replica.
     Admitted,
     Offered(Proof),
     /// The replica should connect in a moment.
@@ -72,7 +72,7 @@ pub enum Presence {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selection {
     pub admitted: BTreeSet<NodeId>,
-    /// These must be resynced in full from an admitted replica.
+    /// Replicas that must be resynced in full from an admitted replica.
     pub superseded: BTreeSet<NodeId>,
     /// The replicas that are reachable but unusable, if no replica can be used.
     pub refused: BTreeSet<NodeId>,

@@ -29,7 +29,7 @@ pub(super) struct Replica {
     pub(super) again: Vec<Ticket>,
     /// Requests that were sent to the replica and have no reply yet.
     pub(super) sent: Vec<Ticket>,
-    /// The offsets of blocks that are copied to it one by one, because of damage here or at the source.
+    /// The offsets of blocks that are copied to this replica one by one, because of damage here or at the source.
     pub(super) single_blocks: VecDeque<u64>,
 }
 

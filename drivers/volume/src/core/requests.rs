@@ -227,7 +227,7 @@ impl Core {
             return self.finish(ticket, Err(IO_ERROR));
         };
         *request = Request::new(Command::Zero(range), request.origin, None);
-        // Queue it ahead of the writes that have waited for the read.
+        // Queue the read ahead of the writes that have waited for it.
         self.busy.retain(|(busy, _)| *busy != ticket);
         self.waiting.push_front(ticket);
     }

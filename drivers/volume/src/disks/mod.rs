@@ -202,7 +202,7 @@ impl Disks {
         let device = device.map_err(|_| "it is missing".to_owned())?;
         let (device, at) = (device.trim(), self.mountpoint(disk));
         make_dir(&at).map_err(|error| error.to_string())?;
-        // With `_netdev`, systemd unmounts it before it stops the network.
+        // With `_netdev`, systemd unmounts the disk before it stops the network.
         let network = if self.note(disk).login.is_some() { ",_netdev" } else { "" };
         let flags = format!("nodev,nosuid,noexec,noatime{network}");
         let options = ["-t", "xfs", "-o", &flags, device, &at.to_string_lossy()];

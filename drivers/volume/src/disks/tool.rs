@@ -5,7 +5,7 @@ use std::{io::ErrorKind, time::Duration};
 use scp_host::program::{self, Limit};
 use tokio::process::Command;
 
-/// Time limit. The caller has given up long before.
+/// Time limit of a disk tool, far longer than its caller waits.
 const LIMIT: Limit = Limit::Deadline(Duration::from_secs(300));
 /// Debian's directories for these tools; `scpd` may have been started with a shorter path.
 const SEARCH_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";

@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_stricter_limit_sets_the_rate() {
-        // With the number of requests that start in the first ten seconds.
+        // Each case ends with the number of requests that start in the first ten seconds.
         for (iops, mib_per_s, bytes, expected) in [
             (100, 0, 1 << 20, 1010),
             (0, 10, 1 << 20, 101),

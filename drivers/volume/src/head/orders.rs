@@ -173,7 +173,7 @@ pub(crate) async fn zero_damaged(socket: &Path) -> io::Result<Vec<u64>> {
 pub(crate) async fn probe(socket: &Path) -> io::Result<()> {
     match tell::<Result<(), Fault>>(socket, &Told::Probe, 2 * ANSWERED_WITHIN).await {
         Ok(outcome) => Ok(outcome?),
-        // A head of release 0.3, until it is replaced.
+        // A head of release 0.3 does not know this request, and closes the connection.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => ensure_connected(socket).await,
         Err(_) => Err(io::Error::other("the volume's head does not answer")),
     }

@@ -48,7 +48,7 @@ impl ReplicaFiles {
                 ignore_missing(fs::remove_file(old))?;
             }
         }
-        // Remove it durably, because it would set the mark back, or match a later file with the same inode.
+        // Remove `stamp.next` durably: it would set the mark back, or match a later file with the same inode.
         if found(fs::remove_file(place.join(NEXT)))?.is_some() {
             sync_dir(&place)?;
         }

@@ -23,7 +23,7 @@ struct Server {
 }
 
 impl Server {
-    /// With a replica that has stored marks 1 and 2, and a backup from between them. The daemon is down.
+    /// Creates a replica with marks 1 and 2, and a backup from between them. The daemon is down.
     async fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let paths = Paths { data: dir.path().join("data"), run: dir.path().join("run") };
@@ -115,7 +115,7 @@ async fn a_damaged_replica_is_not_served_in_sync_and_starts_empty_once_stale() {
 async fn a_restored_replica_is_recognized_until_an_administrator_accepts_it() {
     let server = Server::new().await;
     assert_eq!(server.start(Some(mark(2))).await, Ok(Proof { mark: mark(2), trust: Trust::Restarted }));
-    // Under the running daemon, as when only scpd is stopped for the restore.
+    // Restore while the daemon runs, as when only scpd is stopped for the restore.
     server.shell("rm -r data; cp -a backup data");
     assert_eq!(server.start(Some(mark(1))).await, Ok(Proof { mark: mark(1), trust: Trust::Modified }));
     server.stop().await;

@@ -40,7 +40,7 @@ async fn a_flattened_replica_keeps_its_data_without_its_image() {
     assert!(server.as_head(5, "write -z -u 512k 64k"));
     flatten(&server, &order).await;
     assert!(!server.paths.copy(VOLUME, Epoch(3)).join("base.img").exists());
-    // Before the volume releases its image, and afterwards.
+    // Check both before and after the volume releases its image.
     for base in [order.base, None] {
         process::kill(&server.paths.copy_pid(VOLUME)).await.expect("the process ends");
         server.ensure(EnsureReplica { base, ..order.clone() }).await.expect("it restarts");
@@ -55,7 +55,7 @@ async fn a_resync_does_not_take_a_hole_of_a_flattened_replica_for_the_image() {
     let [flat, clone] = [(); 2].map(|()| Server::new(ReplicaFormat::Encrypted));
     clone_on(&clone).await;
     flatten(&flat, &clone_on(&flat).await).await;
-    // Now neither has written these blocks.
+    // After this trim, neither replica has its own data in these blocks.
     assert!(flat.as_head(5, "write -z -u 64k 960k"));
     let (export, mut checksums, mut allocations) = (export_of(Epoch(5)), Vec::new(), Vec::new());
     for server in [&flat, &clone] {

@@ -1,4 +1,4 @@
-//! What only the platform's own format does, on one node.
+//! Single-node tests of the features that only the platform's own format has.
 
 use std::{fs, process::Command};
 
@@ -39,7 +39,7 @@ impl Server {
 #[tokio::test]
 async fn a_restored_or_damaged_file_is_not_served_and_starts_empty_once_stale() {
     for (damage, defect) in [
-        // In place, so that its inode and its times give nothing away.
+        // Overwrite the file in place, so that its inode and times do not reveal the restore.
         ("cp earlier $D/disk.raw", Defect::Overwritten),
         ("rm $D/disk.raw", Defect::Missing),
         ("truncate -s -64K $D/disk.raw", Defect::Truncated),
@@ -173,7 +173,7 @@ async fn a_comparison_after_a_crash_finds_only_the_blocks_that_differ() {
 
 #[tokio::test]
 async fn a_crash_during_a_conversion_leaves_a_complete_replica() {
-    // Before the rename, and after it.
+    // Simulate a crash before the rename, and one after it.
     for (crash, survivor) in [("mv $D/disk.raw $D/disk.raw.new", "disk.qcow2"), ("true", "disk.raw")] {
         let (server, format) = (Server::new(ReplicaFormat::Qcow2), ReplicaFormat::Plain);
         server.ensure(order(3, 5)).await.expect("a replica");

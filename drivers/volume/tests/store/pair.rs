@@ -1,4 +1,4 @@
-//! Two nodes with the real driver, gateways and head, on 127.0.0.1 and 127.0.0.2. The caller plays the city.
+//! Two nodes with the real driver, gateways and head, on 127.0.0.1 and 127.0.0.2. The caller acts as the control plane.
 
 use std::{
     error::Error,
@@ -61,7 +61,7 @@ pub fn pid_files(dir: &Path) -> Vec<PathBuf> {
     entries.flat_map(below).filter(|path| path.extension().is_some_and(|it| it == "pid")).collect()
 }
 
-/// A directory whose processes end with it, also after a failure.
+/// A temporary directory whose processes are killed on drop, also after a test failure.
 pub struct Home(pub tempfile::TempDir);
 
 impl Drop for Home {

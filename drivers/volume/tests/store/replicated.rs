@@ -341,7 +341,7 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
     let mut mirror = Mirror::new(ReplicaFormat::Qcow2).await;
     assert!(mirror.guest(&["write -P 77 0 3M", "write -z -u 1M 1M"]));
     let (own, socket) = (mirror.nodes[0].config.me, mirror.nodes[0].config.paths.head_socket(VOLUME));
-    // On a thread of its own, so that it misses no report while the guest blocks this one.
+    // Collect reports on another thread, so that none is missed while the guest blocks this one.
     let reports = tokio::task::spawn_blocking(move || {
         let mut was_lost = false;
         let follow = orders::follow(&socket, |said| was_lost |= said.sync.lost.contains(&own));

@@ -181,7 +181,7 @@ mod tests {
     const NOW: Timestamp = Timestamp(1_767_225_600_000);
     const DAY_MS: u64 = 24 * 3600 * 1000;
 
-    /// As release 0.1 made it.
+    /// Creates a CA as release 0.1 did.
     fn old() -> Authority {
         let pair = KeyPair::generate_for(&PKCS_ED25519).expect("a key");
         Authority::with_key(CityId::from_u128(1), DistinguishedName::new(), pair, NOW, AUTHORITY_VALIDITY_MS)
@@ -214,7 +214,7 @@ mod tests {
         let first = https_authority(old, &city_key).expect("made");
         let second = https_authority(again, &city_key).expect("made");
         assert!(first.suits_browsers());
-        // The signatures differ, the authority does not: what one signed is accepted by who trusts the other.
+        // The two CA certificates differ only in their signatures, so each verifies what the other issued.
         let mixed = HttpsPapers { authority: second.certificate_pem().to_owned(), ..papers(&first, &key) };
         assert!(HttpsIdentity::new(&key, &mixed).is_ok());
     }

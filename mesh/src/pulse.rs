@@ -132,7 +132,7 @@ mod tests {
         Passed { sent, received }
     }
 
-    /// Looks from one time to another; the last verdict.
+    /// Runs the checks over a time span, and returns the last verdict.
     fn look(pulse: &mut Pulse, now: Passed, span: std::ops::RangeInclusive<u64>, began: Instant) -> Verdict {
         let times = span.step_by(LOOK.as_millis() as usize);
         let verdicts = times.map(|ms| pulse.look(now, began + Duration::from_millis(ms), NOTHING));

@@ -75,13 +75,13 @@ mod tests {
         })
     }
 
-    /// As `kill -9`: no goodbye, and the socket is gone.
+    /// Simulates `kill -9`: releases the socket without closing any connection.
     async fn kill(mesh: &Mesh, listen: SocketAddr) {
         mesh.shared.cancel.cancel();
         mesh.shared.tasks.close();
         mesh.shared.tasks.wait().await;
         mesh.shared.let_go_of_the_port();
-        // Connections that were not closed take the move in when their tasks next run.
+        // Open connections release the old socket only when their tasks next run.
         let began = Instant::now();
         while std::net::UdpSocket::bind(listen).is_err() {
             assert!(began.elapsed() < 4 * IDLE, "the port is let go of");
@@ -100,7 +100,7 @@ mod tests {
         ask(4 * IDLE).await.expect("they are connected");
         kill(&first, listen).await;
         let _second = start(&b, listen).await;
-        // The first request goes into the old connection; the reset that it meets ends that.
+        // The first request uses the old connection, which the peer's stateless reset then ends.
         let began = Instant::now();
         while ask(IDLE / 5).await.is_err() {
             assert!(began.elapsed() < 2 * IDLE, "the peer is found again");

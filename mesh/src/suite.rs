@@ -162,7 +162,7 @@ async fn one_way_messages_arrive_from_a_proven_sender(network: &dyn Network) {
     let (a, b) = pair(network).await;
     for lane in [Lane::Gossip, Lane::Probe] {
         let mut inbox = b.inbox(lane);
-        // The first ones may be lost while the connection is being made.
+        // The first messages may be lost while the connection is being established.
         let arrived = async {
             loop {
                 let _ = a.send(b.node(), lane, Bytes::from_static(b"tick"));

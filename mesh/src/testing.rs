@@ -44,12 +44,12 @@ impl Service for JoinOnly {
     }
 }
 
-/// A node, and someone who talks to it.
+/// A node under test, and a raw client for it.
 pub(crate) struct Scene {
     pub(crate) mesh: Mesh,
     address: SocketAddr,
     pub(crate) client: quinn::Endpoint,
-    /// A member's papers.
+    /// A member's key and certificate.
     pub(crate) member: Identity,
 }
 
@@ -82,17 +82,17 @@ impl Scene {
         quinn::ClientConfig::new(Arc::new(tls))
     }
 
-    /// Sends bytes on a stream; gives all that comes back.
+    /// Sends bytes on a stream and returns the complete response.
     pub(crate) async fn exchange(&self, connection: &quinn::Connection, bytes: &[u8]) -> Vec<u8> {
         let (mut send, mut receive) = connection.open_bi().await.expect("a stream");
-        // The server may have said no before it read all.
+        // The server may refuse the request before it has read all of it.
         let _ = send.write_all(bytes).await;
         let _ = send.finish();
         timeout(PATIENCE, receive.read_to_end(1 << 20)).await.expect("in time").expect("an answer")
     }
 }
 
-/// How a request or a stream begins.
+/// Encodes the preamble and first frame of a request or stream.
 pub(crate) fn opening(lane: Lane, kind: Kind, frame: &[u8]) -> Vec<u8> {
     let preamble = Preamble { lane, kind, deadline: Duration::from_secs(1) };
     [&preamble.encode()[..], frame].concat()

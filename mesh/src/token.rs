@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(JoinToken::from_bytes(&bytes), Err(TokenError::Format(2)));
     }
 
-    /// Tokens on paper outlive a release.
+    /// A printed token must stay valid across releases.
     #[test]
     fn the_text_of_format_1_stays_as_it_is() {
         let token = JoinToken {

@@ -60,7 +60,7 @@ pub trait Transport: Send + Sync + 'static {
     fn inbox(&self, lane: Lane) -> mpsc::Receiver<(NodeId, Bytes)>;
 }
 
-/// What a node answers to others.
+/// A node's handlers for incoming requests.
 ///
 /// # Assumptions
 /// - Every future may be dropped at any await: a second after the caller's deadline, when the connection

@@ -139,7 +139,7 @@ mod tests {
         Roster { members: ids.into_iter().map(|id| (NodeId(id), true)).collect(), voters: BTreeSet::new() }
     }
 
-    /// Ids as hashes give them, and a share that is bunched up.
+    /// Generates ids that are evenly spread like hashes, mixed with clustered ones.
     fn ids() -> impl Strategy<Value = BTreeSet<u64>> {
         let spread = prop::collection::btree_set(any::<u64>(), 1..900);
         let bunched = prop::collection::btree_set(0u64..600, 0..300);

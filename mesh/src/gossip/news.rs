@@ -186,7 +186,7 @@ mod tests {
         News { way, node, version, facts: BTreeMap::new() }
     }
 
-    /// Who hears it, and over how many hops at most, while `dead` pass nothing on.
+    /// The nodes that receive the news, and the maximum hop count, if `dead` forwards nothing.
     fn heard(news: &News, roster: &Roster, dead: Option<NodeId>) -> (BTreeSet<NodeId>, usize) {
         let (mut heard, mut front, mut hops) = (BTreeSet::from([news.node]), vec![news.node], 0);
         while !front.is_empty() {

@@ -37,7 +37,7 @@ async fn a_stranger_reaches_the_join_lane_and_nothing_else() {
     message.write_all(&[&[Lane::Gossip.code()][..], &frame].concat()).await.expect("it is sent");
     message.finish().expect("it is sent");
     connection.send_datagram([&[Lane::Probe.code()][..], &[1]].concat().into()).expect("it is sent");
-    // An exchange later, both would have been delivered.
+    // After a round trip, both messages would have been delivered.
     scene.exchange(&connection, &frame).await;
     assert!(gossip.try_recv().is_err() && probes.try_recv().is_err());
     assert!(scene.mesh.connected().is_empty(), "a stranger is no peer");
@@ -70,13 +70,13 @@ fn a_join_answer_cut_anywhere_is_an_error() {
     assert!((0..bytes.len()).all(|at| read(&bytes[..at]).is_err()));
 }
 
-/// A way to someone who sends back datagrams.
+/// A simulated network path to a peer that echoes datagrams.
 struct Path {
-    /// So many are lost before the first one passes.
+    /// Number of initial datagrams that are lost.
     lost_at_first: u64,
-    /// All but one in this many.
+    /// One in this many datagrams is lost.
     lost: Option<u64>,
-    /// No larger ones get through.
+    /// Size of the largest packet that gets through.
     packet_bytes_max: u16,
 }
 

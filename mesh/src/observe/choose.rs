@@ -179,7 +179,7 @@ mod tests {
                 *load.entry(observer).or_default() += 1;
             }
         }
-        // 5 on average; a binomial tail beyond 16 has a chance of one in 100,000 per node.
+        // A node observes 5 others on average; more than 16 has a chance of one in 100,000 per node.
         assert!(load.values().all(|watched| *watched <= 16), "{load:?}");
     }
 }

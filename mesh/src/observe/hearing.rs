@@ -149,7 +149,7 @@ mod tests {
     }
 
     impl Loop {
-        /// Watches A from 0 on, and has heard it then.
+        /// Starts at time 0, watching A and with a message from it.
         fn new() -> Self {
             let mut hearing = Hearing::default();
             hearing.watch(&BTreeMap::from([(A, INTERVAL)]), 0);
@@ -162,7 +162,7 @@ mod tests {
             self.hearing.tick(&self.own, now, lost)
         }
 
-        /// What the last tick asked for.
+        /// Ticks from `from` to `to`, and returns the last tick's result.
         fn tick_until(&mut self, from: u64, to: u64) -> Late {
             let ticks = (from..=to).step_by(TICK_MS as usize);
             ticks.map(|now| self.tick(now)).last().expect("there is a tick")

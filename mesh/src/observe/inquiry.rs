@@ -116,7 +116,7 @@ mod tests {
             Self { own: OwnTime::new(0), inquiry }
         }
 
-        /// Whom the last of the ticks asks.
+        /// Ticks from `from` to `to`, and returns the nodes that the last tick probes.
         fn tick_until(&mut self, from: u64, to: u64) -> Vec<NodeId> {
             let mut asked = vec![];
             for now in (from..=to).step_by(TICK_MS as usize) {

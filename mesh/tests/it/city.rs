@@ -23,7 +23,7 @@ use scp_model::{
 };
 use tokio::sync::watch;
 
-/// Longer than anything here takes, on the busiest machine.
+/// Timeout of every wait, long enough for the busiest machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 pub const DAY_MS: u64 = 24 * 3600 * 1000;
 
@@ -58,7 +58,7 @@ impl Clock for HandClock {
     }
 }
 
-/// 2026-01-01.
+/// The clock's start time: 2026-01-01.
 pub const BEGINNING: u64 = 1_767_225_600_000;
 
 pub struct City {
@@ -109,7 +109,7 @@ impl City {
         Identity::new(key.clone(), &certificate, self.authority.certificate_pem()).expect("an identity")
     }
 
-    /// A new member with a certificate from now on.
+    /// Creates a member whose certificate is valid from now.
     pub fn member(&self) -> Identity {
         let identity = self.issue(&NodeKey::generate().expect("a key"), self.clock.now().0);
         self.admit(&identity);
@@ -167,7 +167,7 @@ pub async fn ask(from: &Mesh, to: NodeId, lane: Lane) -> Result<Bytes, scp_mesh:
     from.request(to, lane, Bytes::from_static(b"hello"), PATIENCE).await
 }
 
-/// Waits for a condition, with patience.
+/// Waits for a condition, at most for `PATIENCE`.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let waiting = async {
         while !holds() {
@@ -185,7 +185,7 @@ pub struct TokenRecord {
     pub used_by: Option<NodeId>,
 }
 
-/// A service that admits strangers as the state would, and renews.
+/// A service that admits joining servers as the state would, and renews certificates.
 pub struct Registrar {
     pub city: Arc<City>,
     pub tokens: Mutex<BTreeMap<u128, TokenRecord>>,

@@ -122,7 +122,7 @@ async fn a_city_of_several_cells_is_seen_whole_by_its_voters() {
     .await;
 }
 
-/// As after a start at which each reaches a few of the others only.
+/// Models a startup in which each node reaches only a few of the others.
 #[tokio::test(start_paused = true)]
 async fn halves_that_did_not_know_of_each_other_become_one() {
     let network = MemoryNetwork::new();

@@ -14,7 +14,7 @@ use scp_model::{NodeId, PROTOCOL, PROTOCOL_DISTANCE_MAX, node::NodeProfile};
 
 use crate::city::{BEGINNING, City, DAY_MS, HandClock, Registrar, ask, introduce, profile};
 
-/// A city of one node that admits, and a server that wants in.
+/// A city of one node, and a server that wants to join it.
 struct Scene {
     city: Arc<City>,
     registrar: Arc<Registrar>,
@@ -45,7 +45,7 @@ impl Scene {
     }
 }
 
-/// A free address; the port was ours a moment ago.
+/// Returns a free address by binding a port and releasing it.
 fn somewhere() -> SocketAddr {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("a socket");
     socket.local_addr().expect("an address")
@@ -155,7 +155,7 @@ async fn a_clock_that_is_off_is_found_before_the_token_is_used() {
         }
         assert_eq!(scene.registrar.snapshot(), before);
     }
-    // Years off: certificates look expired or not valid yet, and still the clock is what is told.
+    // With a clock that is years off, certificates look invalid, but the error must still name the clock.
     let mut config = scene.config(token.clone(), server("n2"));
     config.clock = HandClock::at(1_000);
     assert_eq!(scene.refused(config).await, "clock_off");
@@ -199,7 +199,7 @@ async fn nobody_at_the_address_is_told() {
     assert_eq!(scene.refused(config).await, "unreachable");
 }
 
-/// Never answers a join, and counts nothing as a stranger's right but that.
+/// A service that never answers a join, and panics on requests that only members may send.
 struct Mute;
 
 #[async_trait]

@@ -58,7 +58,7 @@ async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
     let city = City::new();
     let (here, first, b) = connected(&city).await;
     first.shutdown().await;
-    // Two at once: the operating system cannot give the second the port of the first.
+    // Start the second mesh while the first runs, so that it gets another port.
     let second = city.start(&b, Echo::new()).await;
     here.set_address(b.id(), Some(second.local_address()));
     assert_eq!(ask(&here, b.id(), Lane::Forward).await, Ok("hello".into()));
@@ -68,7 +68,7 @@ async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
 async fn a_peer_that_moved_without_a_word_is_found_at_once() {
     let city = City::new();
     let (here, _first, b) = connected(&city).await;
-    // The first life goes on listening, as a half-dead server may; the state says where b is now.
+    // The first instance of b keeps listening, as a half-dead server may; the state has b's new address.
     let second = city.start(&b, Echo::new()).await;
     here.set_address(b.id(), Some(second.local_address()));
     second.set_address(here.node(), Some(here.local_address()));

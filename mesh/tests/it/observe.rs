@@ -23,7 +23,7 @@ use tokio::{
 
 use crate::city::{City, introduce, name, until};
 
-/// A service that passes silence questions to its observer.
+/// A service that passes silence queries to its observer.
 #[derive(Default)]
 struct Watching {
     observer: Mutex<Option<Observer>>,
@@ -83,7 +83,7 @@ impl Scene {
         &self.observers[&LEADER]
     }
 
-    /// What the observers of a node besides the leader say.
+    /// A node's silence according to each of its observers other than the leader.
     async fn told(&self, node: NodeId) -> Vec<Option<u64>> {
         let reports = self.leader().ask(node, ASK_TIMEOUT).await;
         reports.into_iter().map(|(_, silence_ms)| silence_ms).collect()
@@ -101,13 +101,13 @@ impl Scene {
     }
 }
 
-/// The most observers of a node: it tells each in turn.
+/// Time for one round of heartbeats to the maximum of five observers.
 const TURN_MS: u64 = 5 * HEARTBEAT_MS;
-/// From a node's last heartbeat until the leader asks it: the next one's observer waits a moment, asks
-/// itself, and tells.
+/// Time from a node's last heartbeat until the leader probes it: the observer that expects the next heartbeat
+/// waits briefly, probes the node, and raises an alarm.
 const NOTICED_MS: u64 = 500;
 
-/// Heartbeats run, everyone has heard everyone.
+/// Waits until all observers have received heartbeats.
 async fn settled(scene: &Scene) {
     sleep(Duration::from_secs(3)).await;
     assert_eq!(scene.leader().silences(), [], "at rest nobody is asked");

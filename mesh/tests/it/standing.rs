@@ -55,7 +55,7 @@ async fn a_removed_node_is_cut_off_and_stays_out() {
 #[tokio::test]
 async fn a_node_that_is_removed_right_after_it_joined_is_cut_off_too() {
     let city = City::new();
-    // All certificates are newer than the state: by their age alone nobody is certainly removed.
+    // All certificates are newer than the state, so their issue times prove no removal.
     city.members.send_replace(Some(Arc::new(Members::default().known_until(Timestamp(BEGINNING)))));
     let nodes = city.echoes(2).await;
     let (a, b) = (&nodes[0], &nodes[1]);
@@ -85,7 +85,7 @@ async fn a_node_that_was_away_lets_in_who_joined_meanwhile_and_no_one_who_was_re
             assert_eq!(ask(from, to.node(), Lane::Raft).await.is_ok(), is_let_in);
         }
         assert_eq!(here.connected().contains(&there.node()), is_let_in);
-        // What the node learns next does not cut a member off.
+        // The next update of the member list does not disconnect a member.
         city.members.send_modify(|_| ());
         assert_eq!(ask(&there, here.node(), Lane::Raft).await.is_ok(), is_let_in);
     }
@@ -145,7 +145,7 @@ async fn who_counted_as_expired_for_a_while_is_let_in_again_without_a_renewal() 
     city.clock.advance(8 * DAY_MS);
     assert_eq!(ask(here, peer, Lane::Forward).await, Err(MeshError::CertificateExpired { peer }));
     city.clock.set_back(8 * DAY_MS);
-    // The connection began when it was late, and nobody has a reason to say that it is not any more.
+    // The connection was opened while the certificate looked expired, and no renewal makes either end reconnect.
     let let_in = async {
         while let Err(error) = ask(here, peer, Lane::Forward).await {
             assert_eq!(error, MeshError::CertificateExpired { peer });

@@ -6,7 +6,7 @@ use crate::wire;
 
 pub use crate::log::fuzz::segment;
 
-/// A message between peers: an error, or one that can be written again.
+/// Decodes `bytes` as a peer message, which must fail or yield a message that can be encoded again.
 pub fn message(bytes: &[u8]) {
     if let Ok(request) = wire::decode_request(&Bytes::copy_from_slice(bytes)) {
         wire::encode_request(&request).expect("what was read can be written");

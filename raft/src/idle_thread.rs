@@ -86,7 +86,7 @@ fn schedule(thread: Pid, policy: libc::c_int) -> bool {
 mod tests {
     use super::*;
 
-    /// What Linux says of this thread: field 41 of its `stat` (proc(5)); the name in the second may have blanks.
+    /// This thread's scheduling policy: field 41 of its `stat` (proc(5)). The name in field 2 may contain spaces.
     fn policy() -> libc::c_int {
         let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("Linux tells of threads");
         let (_, fields) = stat.rsplit_once(") ").expect("a name in brackets comes first");
@@ -103,7 +103,7 @@ mod tests {
                 std::thread::yield_now();
             }
         };
-        // The second waits behind the first, whose end makes the thread yield.
+        // The second job waits behind the first, after which the thread returns to idle priority.
         let (first, second) = tokio::join!(idle_thread.run(hurried), idle_thread.run(hurried));
         first.and(second).expect("the thread lives");
         assert_eq!(idle_thread.run(policy).await.expect("the thread lives"), usual);

@@ -22,7 +22,7 @@ use crate::{
     worker::Worker,
 };
 
-/// Remembers what it was told.
+/// A state machine that stores every command.
 #[derive(Default, Clone)]
 struct Lines(Vec<Vec<u8>>);
 

@@ -247,7 +247,7 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-            // Behind the right version too.
+            // Also try the bytes with a valid version prefix.
             for bytes in [[&VERSION.to_le_bytes()[..], &bytes].concat(), bytes] {
                 let _ = decode_response(&bytes);
                 let _ = decode_request(&bytes.into());

@@ -39,11 +39,11 @@ async fn start_alone(config: Config, disk: &MemDisk) -> Result<Member, StartErro
     Ok(Member { raft: Raft::start(config, ports).await?, view, disk: disk.clone() })
 }
 
-/// Founds and writes until the disk dies; returns what was acknowledged.
+/// Founds a group and writes until the disk dies; returns the acknowledged commands.
 async fn until_it_dies(disk: &MemDisk, writes: usize) -> Vec<Vec<u8>> {
     let mut acknowledged = Vec::new();
     let Ok(member) = alone(disk).await else { return acknowledged };
-    // A disk that dies now never lets it lead: the bound is virtual time.
+    // If the disk dies now, the node never leads, so limit the wait in virtual time.
     let founded = timeout(Duration::from_secs(2), member.raft.initialize()).await;
     if matches!(founded, Ok(Ok(()))) {
         for number in 0..writes {
@@ -111,7 +111,7 @@ async fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
             sleep(Duration::from_millis(1)).await;
         }
         let disks: Vec<_> = (1..=3).map(|node| (NodeId(node), seed * 3 + node)).collect();
-        // Taken before the power goes: a write acknowledged after this is not asked for.
+        // Copy the list before the power loss: writes acknowledged later are not checked.
         let acknowledged = acknowledged.lock().expect("no panics").clone();
         let disks: Vec<_> =
             disks.into_iter().map(|(node, seed)| (node, group.kill(node, Loss::Torn(seed)))).collect();
@@ -157,7 +157,7 @@ async fn a_leader_with_a_full_disk_hands_over_and_catches_up_when_space_returns(
     disk.set_capacity(Some(disk.used()));
     let mut written = 0;
     let mut commands = Vec::new();
-    // Writes go on: at most one pause while another takes over.
+    // Writes continue, with at most one pause while another node takes over.
     while commands.len() < 600 {
         let command = format!("line {written} {}", "x".repeat(200));
         written += 1;
@@ -372,7 +372,7 @@ async fn a_group_on_real_files_keeps_everything_through_a_restart_of_all() {
         config.keep_log_bytes = 10 << 10;
         let ledger = Ledger::default();
         let view = ledger.view();
-        // The lock goes with the last task of the run before.
+        // The directory's lock is released only when the previous run's last task ends.
         let open = async {
             loop {
                 match FileDisk::open(dir.path().join(node.to_string())) {
@@ -422,7 +422,7 @@ async fn a_group_on_real_files_keeps_everything_through_a_restart_of_all() {
     two.shutdown().await;
 }
 
-/// Snapshots at every few entries; larger segments, so that more waits for a quorum than calls for one.
+/// Takes a snapshot every few entries, so that uncommitted entries alone can exceed the snapshot threshold.
 fn eager(config: &mut Config) {
     small(config);
     config.snapshot_log_bytes = 4 << 10;
@@ -442,8 +442,8 @@ async fn a_snapshot_is_not_taken_again_while_what_is_too_much_waits_for_a_quorum
         commands.push(command.clone());
         waiting.push(tokio::spawn(async move { raft.write(command.into_bytes().into()).await }));
     }
-    // Virtual time passes only while nobody is busy: one that took it again and again would wait here
-    // for ever. Nobody stands for election yet.
+    // Virtual time passes only while all tasks are idle, so a node that took snapshots in a loop would hang
+    // the test here. The pause is too short for an election.
     sleep(Duration::from_millis(50)).await;
     group.switch.heal();
     for write in waiting {

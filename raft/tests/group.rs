@@ -122,7 +122,7 @@ async fn many_reads_share_few_rounds() {
     assert!(bytes < 500, "{bytes} bytes were sent for 500 reads that waited together");
 }
 
-/// Once a second from each node: a round of heartbeats to all for each would grow with the square of the city.
+/// Each node checks this once a second, so a heartbeat round per check would grow quadratically with the city.
 #[tokio::test(start_paused = true)]
 async fn a_node_learns_that_it_is_caught_up_without_a_round_of_messages() {
     let group = Group::of(3, whole_log).await;
@@ -188,7 +188,7 @@ async fn a_learner_catches_up_through_a_snapshot_in_chunks() {
     assert_eq!(learner.role, Role::Learner);
     let largest = group.switch.largest();
     assert!(largest < 1 << 20, "no message holds a whole snapshot: {largest} bytes");
-    // What it has survives its next start, without the leader.
+    // The node's data survives a restart without the leader's help.
     let disk = group.kill(FOUR, Loss::All);
     group.boot(FOUR, disk).await;
     assert!(group.member(FOUR).status().applied >= status.snapshot);
@@ -204,7 +204,7 @@ async fn a_snapshot_transfer_goes_on_after_a_partition() {
     group.raft(ONE).add_learner(TWO).await.expect("the leader adds it");
     let before = group.switch.sent(ONE, TWO);
     let total = group.member(ONE).disk.bytes("snapshot").len() as u64;
-    // In the middle of it: a second of silence.
+    // Interrupt the transfer halfway, for a second.
     while group.switch.sent(ONE, TWO) - before < total / 2 {
         sleep(Duration::from_millis(10)).await;
     }
@@ -305,7 +305,7 @@ async fn a_silent_peer_holds_up_no_other() {
     assert!(started.elapsed() < Duration::from_millis(200), "{:?}", started.elapsed());
 }
 
-/// Writes to a node without a pause, whatever comes of it.
+/// Writes to a node without a pause, ignoring the results.
 fn writer(group: &Group, node: NodeId, name: usize) -> tokio::task::JoinHandle<()> {
     let raft = group.raft(node).clone();
     tokio::spawn(async move {
@@ -354,8 +354,8 @@ async fn lose_if(is_lost: bool) {
     }
 }
 
-/// It hears nobody; the others hear it, and would follow it for ever. What it has to send is no reason
-/// for them to do so: neither its heartbeats nor the entries that it repeats.
+/// The leader receives nothing, but its messages still arrive. Neither its heartbeats nor its resent entries
+/// may keep the others following it for ever.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_hears_nobody_falls_silent_and_is_replaced() {
     let mut worst = Duration::ZERO;
@@ -382,7 +382,7 @@ async fn a_leader_that_hears_nobody_falls_silent_and_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn a_large_group_does_not_wait_for_the_one_before_and_a_small_one_does() {
     const LARGE: u64 = 100;
-    /// Within this time a status tells how long the log is. Three of them are shorter than a leader's lease.
+    /// Time until the status shows the log's length. Three such waits are shorter than a leader's lease.
     const SEEN: Duration = Duration::from_millis(60);
     let group = Group::of(3, whole_log).await;
     let leader = group.leader().await;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 const SOME: Duration = Duration::from_secs(20);
 
-/// Lines 0 to 80 on three nodes. What one follower's disk was at line 20, that follower, the other one, the leader.
+/// Writes lines 0 to 80 on three nodes. Returns a follower's disk as of line 20, and `[that follower, the other, the leader]`.
 async fn copied(tune: fn(&mut Config)) -> (Group, MemDisk, [NodeId; 3], Vec<String>) {
     let group = Group::of(3, tune).await;
     let mut lines = group.fill(0, 20).await;
@@ -49,7 +49,7 @@ async fn an_old_copy_is_brought_level_and_named_by_all() {
         lines.push("after".into());
         group.write("after").await.expect("all are up");
         group.agree(&lines).await;
-        // It counts again, for what it has now.
+        // The resynced node counts towards the quorum again.
         drop(group.kill(other, Loss::Nothing));
         lines.push("later".into());
         group.write("later").await.expect("two of three are up");
@@ -89,14 +89,14 @@ async fn with_another_node_off_an_old_copy_elects_nobody_who_lacks_what_was_ackn
     let copy = group.member(copied).disk.fork(Loss::Nothing);
     let absent_disk = group.kill(absent, Loss::Nothing);
     lines.extend(group.fill(20, 80).await);
-    // Now the one that has all but the copy is off, and the one that missed everything is back.
+    // Stop the leader, which has all entries, and start the restored node and the one that was absent.
     let leader_disk = group.kill(leader, Loss::Nothing);
     drop(group.kill(copied, Loss::Nothing));
     group.boot(absent, absent_disk).await;
     group.boot_copy(copied, copy).await;
     sleep(SOME).await;
     assert!(nobody_leads(&group), "60 acknowledged lines would be gone");
-    // More than one round of its questions, each in progress for a while.
+    // Observe several rounds of the restored node's queries, each slowed by the latency.
     group.switch.set_latency(Duration::from_millis(20));
     sleep(Duration::from_secs(2)).await;
     for _ in 0..400 {
@@ -137,7 +137,7 @@ async fn an_old_copy_that_restarts_while_it_is_brought_level_is_still_one() {
     let absent = group.kill(other, Loss::Nothing);
     group.boot(old, copy).await;
     sleep(SOME).await;
-    // The only one that told it is off now, too.
+    // Also stop the leader, the only node that told the restored node that its log is outdated.
     let copy = group.kill(old, Loss::Nothing);
     drop(group.kill(leader, Loss::Nothing));
     group.boot(other, absent).await;
@@ -191,7 +191,7 @@ async fn the_only_voter_does_not_go_back_behind_what_a_learner_has() {
     sleep(SOME).await;
     assert!(nobody_leads(&group), "the learner has applied what the copy lacks");
     assert!(said_of(&group, one, one).is_some_and(|said| !said.is_level));
-    // The newest disk goes on as if nothing had been.
+    // With its newest disk back, the node continues normally.
     drop(group.kill(one, Loss::Nothing));
     group.boot(one, newest).await;
     group.write("after").await.expect("the only voter is up");

@@ -41,7 +41,7 @@ async fn a_snapshot_that_a_node_does_not_know_leaves_its_own_in_place() {
     group.until(THREE, "has them", |status| status.applied >= 10).await;
     group.raft(THREE).compact().await.expect("the disk has room");
     let disk = group.kill(THREE, Loss::Nothing);
-    // Nothing of the log is kept for it.
+    // Remove the node, so that the leader retains no log entries for it.
     let leader = group.leader().await;
     group.raft(leader).remove(THREE).await.expect("it does not vote");
 
@@ -54,7 +54,7 @@ async fn a_snapshot_that_a_node_does_not_know_leaves_its_own_in_place() {
     group.raft(leader).add_learner(THREE).await.expect("the leader adds it");
     group.until(THREE, "stops", |status| status.role == Role::Stopped).await;
     let disk = group.kill(THREE, Loss::Nothing);
-    // Its own snapshot still opens with the older program.
+    // The node's own snapshot still opens with the older release.
     group.boot(THREE, disk.crash(Loss::Nothing)).await;
     assert_eq!(group.member(THREE).view.commands().len(), 10);
     group.kill(THREE, Loss::Nothing);

@@ -21,7 +21,7 @@ use crate::{
     sim::{Loss, MemDisk},
 };
 
-/// Small, so that a short workload crosses segments.
+/// A small segment size, so that a short workload crosses segments.
 pub(super) const SEGMENT_BYTES: u64 = 8 << 10;
 
 /// What the log ought to hold.
@@ -58,7 +58,7 @@ pub(super) fn position(term: u64, index: u64) -> Position {
     Position { term, leader: NodeId(term), index }
 }
 
-/// Requests as a node of a living group makes them: votes, appends, truncations of the tail, purges.
+/// Generates a node's typical log requests: votes, appends, truncations of the tail, and purges.
 pub(super) fn workload(seed: u64, length: usize) -> Vec<Vec<Record>> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut model = Model::default();
@@ -83,7 +83,7 @@ pub(super) fn workload(seed: u64, length: usize) -> Vec<Vec<Record>> {
                 let entry = model.entries.iter().find(|entry| entry.at.index == upto).expect("it is held");
                 vec![Record::Purge(entry.at)]
             }
-            // A snapshot from the leader, beyond all that is here.
+            // Install a snapshot from the leader that is ahead of the whole local log.
             3 if rng.random_ratio(1, 4) => vec![Record::Purge(position(term, last + 7))],
             _ => append(&mut rng, &model, term),
         };
@@ -116,7 +116,7 @@ pub(super) fn run(disk: &MemDisk, requests: &[Vec<Record>]) -> usize {
         if written.is_err() {
             return answered;
         }
-        // As the loop does when it is idle, which is not always.
+        // Seal only sometimes, as the writer's loop does when it is idle.
         if answered % 3 != 0 && writer.seal(false).is_err() {
             return answered + 1;
         }
@@ -128,8 +128,8 @@ pub(super) fn open(disk: &MemDisk) -> Result<Recovered, LogError> {
     Writer::open(Arc::new(disk.clone()), SEGMENT_BYTES, None).map(|(_, recovered)| recovered)
 }
 
-/// What is held may lack the last request or the last groups of one that took several, which was not
-/// answered; so compare with every prefix in records.
+/// Compares the recovered log with every prefix of the records, because it may lack all or part of the last,
+/// unacknowledged request.
 pub(super) fn holds_a_prefix(recovered: &Recovered, requests: &[Vec<Record>], answered: usize) -> bool {
     let mut model = Model::default();
     requests[..answered].iter().for_each(|request| model.apply(request));
@@ -266,7 +266,7 @@ fn a_full_disk_leaves_a_segment_of_reserve_and_then_refuses() {
         [Record::Entry(LogEntry { at: position(1, index), content })]
     };
     let mut index = 0;
-    // Into the spare: from here on there is no other.
+    // Write until the spare segment is in use and no other is left.
     while writer.has_spare() {
         writer.commit(&entry(index)).expect("it fits");
         index += 1;
@@ -325,7 +325,7 @@ fn purged_segments_are_written_again_and_nothing_old_is_read_from_them() {
     let mut most = 0;
     let mut waited = false;
     for index in 0..600 {
-        // Of all lengths, so that groups end anywhere among the old ones.
+        // Vary the lengths, so that new groups end at arbitrary offsets within the old ones.
         let content = Content::Command(vec![7; (index as usize * 37) % 900].into());
         writer
             .commit(&[Record::Entry(LogEntry { at: position(1, index), content })])

@@ -42,7 +42,7 @@ fn a_rotten_bit_in_synced_data_is_an_error_and_never_cut() {
                     assert_eq!(rotten.bytes(name), bytes, "a damaged log is left as it is");
                     found += 1;
                 }
-                // Padding, or the seal itself: nothing that was written is concerned.
+                // The damage hit padding or the seal, so no record is affected.
                 Ok(recovered) => assert_eq!(recovered.entries, before.entries, "{name} byte {at}"),
                 Err(LogError::Version { .. }) => assert!(at < 16, "only the head has a version"),
                 Err(error @ LogError::Disk(_)) => panic!("{error}"),
@@ -79,7 +79,7 @@ fn damaged_tails_of_real_files_are_errors_unless_nothing_tells_them_from_torn_wr
         }
         std::fs::write(&last, &bytes).expect("writes");
         match open().map(|(_, recovered)| recovered) {
-            // A disk that forgot synced writes to the end: a prefix, and no record invented.
+            // If the disk lost the tail of its synced writes, the log must be a prefix without invented records.
             Ok(recovered) if round % 3 == 0 => {
                 assert!((0..=requests.len()).any(|kept| holds_a_prefix(&recovered, &requests, kept)), "{at}");
             }
@@ -93,10 +93,10 @@ fn damaged_tails_of_real_files_are_errors_unless_nothing_tells_them_from_torn_wr
     assert!(answered(&open().expect("the original opens").1));
 }
 
-/// It is not synced, and may lie across two sectors of which power loss leaves one.
+/// A seal is not synced, and may span two sectors of which only one survives a power loss.
 #[test]
 fn a_torn_seal_is_no_damage_though_segments_follow() {
-    // Each a record that does not fit behind the last seal of a segment.
+    // Each entry is too large to fit after the last seal of a segment.
     let entry = |index| {
         Record::Entry(LogEntry { at: position(1, index), content: Content::Command(vec![7; 900].into()) })
     };
@@ -182,7 +182,7 @@ fn a_newer_format_is_named_and_not_touched() {
 async fn damage_to_the_last_group_is_an_error_also_after_a_start_that_wrote_nothing() {
     let (disk, requests) = (MemDisk::new(), workload(5, 3));
     assert_eq!(run(&disk, &requests), requests.len());
-    // This leaves nothing behind the last group.
+    // Recovery clears the seal after the last group.
     open(&disk).expect("opens");
     let names = disk.list().expect("lists");
     let last = names.iter().filter(|name| name.starts_with("segment-")).max().expect("there is one");

@@ -328,7 +328,7 @@ mod tests {
             let _ = Group::parse(salt, &bytes).map(|group| group.records());
             let _ = parse_seal(salt, &bytes);
             let _ = SegmentHead::decode(&bytes);
-            // Right up to the checksum, then anything.
+            // Build a group with a valid checksum around arbitrary bytes.
             let mut builder = GroupBuilder::new();
             builder.bytes.extend(&tail);
             builder.records = 1;

@@ -2,8 +2,8 @@
 
 use super::format::{ALIGN, Group, HEAD_BYTES, SegmentHead, parse_seal};
 
-/// A segment from its first byte: its head, its groups and seals, whatever they are. The checksums keep a
-/// fuzzer out of the records, so those are tried on their own too.
+/// Parses `bytes` as a segment: header, groups and seals. The checksums keep a fuzzer out of the records, so
+/// the bytes are also parsed as records directly.
 pub fn segment(bytes: &[u8]) {
     let salt = match SegmentHead::decode(bytes) {
         Ok(head) => {

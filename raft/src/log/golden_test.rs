@@ -28,7 +28,7 @@ fn members() -> Members {
     Members { voters: vec![voters], all }
 }
 
-/// One of each kind.
+/// One record of each kind.
 fn records() -> Vec<Record> {
     let entry = |index, content| Record::Entry(LogEntry { at: position(2, index), content });
     vec![

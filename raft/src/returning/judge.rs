@@ -103,13 +103,13 @@ mod tests {
         ids.map(NodeId).collect()
     }
 
-    /// Node 1 leads in term 3, up to index 100.
+    /// A peer's response when node 1 leads in term 3, with a log up to index 100.
     fn knows(confirmed: Option<Position>, voters: u64) -> Recollection {
         let voters = nodes(1..=voters);
         Recollection { ballot: ballot(3, 1), last: at(3, 100), confirmed, voters, takes_part: true }
     }
 
-    /// The last of so many voters comes back with a log up to index 50; who answers, and what.
+    /// The verdict for the last of `voters` nodes, which returns with a log up to index 50 and gets `answers`.
     fn judged(voters: u64, is_copy: bool, waited: bool, answers: &[(u64, Recollection)]) -> Verdict {
         let (others, all) = (nodes(1..=voters - 1), nodes(1..=voters));
         let answers = answers.iter().map(|(node, answer)| (NodeId(*node), answer.clone())).collect();

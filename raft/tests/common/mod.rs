@@ -20,19 +20,19 @@ use scp_raft::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// Virtual, so generous.
+/// Timeout of every wait. It can be generous, because time is virtual.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// No machine takes this command.
+/// A command that makes the state machine panic.
 pub const PANIC: &[u8] = b"panic";
 
-/// What such a command says, only the newer of two programs knows.
+/// Prefix of the commands that only the newer release understands.
 pub const NEW: &[u8] = b"new: ";
 
 /// Commands with their indices.
 type Lines = Vec<(u64, Vec<u8>)>;
 
-/// The machine: every command once, in order, with the index it was applied at.
+/// The test state machine: records each command in order, with its index.
 #[derive(Clone, Default)]
 pub struct Ledger {
     lines: Lines,
@@ -94,7 +94,7 @@ impl Machine for Ledger {
 
     fn settle(&mut self) {
         let mut public = self.public.lock().expect("no panics");
-        // Restored: not a continuation.
+        // A restored snapshot replaces the published lines.
         if self.restored {
             public.clear();
             self.restored = false;
@@ -139,7 +139,7 @@ impl Member {
     }
 }
 
-/// Nodes 1 to n.
+/// A Raft group of the nodes 1 to n.
 pub struct Group {
     pub switch: Switch,
     pub members: BTreeMap<NodeId, Member>,
@@ -162,7 +162,7 @@ pub fn whole_log(config: &mut Config) {
 }
 
 impl Group {
-    /// One voter.
+    /// Starts a group with one voter.
     pub async fn single(tune: fn(&mut Config)) -> Self {
         let mut group =
             Self { switch: Switch::default(), members: BTreeMap::new(), tune, old: BTreeSet::new() };
@@ -171,7 +171,7 @@ impl Group {
         group
     }
 
-    /// So many voters.
+    /// Starts a group with `size` voters.
     pub async fn of(size: u64, tune: fn(&mut Config)) -> Self {
         let mut group = Self::single(tune).await;
         for node in 2..=size {
@@ -196,7 +196,7 @@ impl Group {
         self.boot_as(Config::new(node), disk).await
     }
 
-    /// Starts a node on a disk that was copied, as can be seen from it.
+    /// Starts a node on a disk that it recognizes as a copy.
     pub async fn boot_copy(&mut self, node: NodeId, disk: MemDisk) {
         let config = Config { is_copy: true, ..Config::new(node) };
         self.boot_as(config, disk).await.expect("the node starts");
@@ -236,12 +236,12 @@ impl Group {
         .await;
     }
 
-    /// Power loss.
+    /// Simulates a node's power loss, and returns its disk.
     pub fn kill(&mut self, node: NodeId, loss: Loss) -> MemDisk {
         self.switch.unplug(node);
         let member = self.members.remove(&node).expect("it runs");
         let disk = member.disk.crash(loss);
-        // What still runs of it: a dead node runs nothing.
+        // Stop the node's remaining tasks.
         tokio::spawn(async move { member.raft.shutdown().await });
         disk
     }
@@ -283,13 +283,12 @@ impl Group {
         }
     }
 
-    /// Writes through whoever leads, as a client with request ids would: again while the outcome is
-    /// certain to be nothing.
+    /// Writes through the current leader, and retries after errors that guarantee that nothing was written.
     pub async fn write(&self, command: &str) -> Result<Applied, WriteError> {
         self.write_but(None, command).await
     }
 
-    /// Many at once; all must be acknowledged.
+    /// Writes a range of commands concurrently; all must be acknowledged.
     pub async fn fill(&self, from: usize, to: usize) -> Vec<String> {
         let commands: Vec<String> =
             (from..to).map(|number| format!("line {number} {}", "x".repeat(200))).collect();
@@ -302,7 +301,7 @@ impl Group {
         commands
     }
 
-    /// The same, at any node but `not`.
+    /// Like `write`, through any leader except `not`.
     pub async fn write_but(&self, not: Option<NodeId>, command: &str) -> Result<Applied, WriteError> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -316,7 +315,7 @@ impl Group {
         }
     }
 
-    /// All running nodes hold the same, and `wanted` in it.
+    /// Checks that all running nodes reach the same state, which includes `wanted`.
     pub async fn agree(&self, wanted: &[String]) {
         for (&node, member) in &self.members {
             member.raft.linearizable().await.unwrap_or_else(|error| panic!("node {node}: {error}"));

@@ -38,26 +38,26 @@ use crate::{
     workload::{HOME, TIGHT, name},
 };
 
-/// Of things that are deleted again: nobody misses them.
+/// First id of the short-lived resources, whose absence is no violation.
 const PASSING: u128 = 1 << 100;
-/// Until then more is made than deleted.
+/// Maximum number of pending follow-up commands, at which no more resources are created.
 const LATER_MAX: usize = 30;
 /// The external network of all floating addresses.
 const EXTERNAL: ResourceId = ResourceId::from_u128(PASSING);
 
-/// Whether it was made here.
+/// Whether this workload created the department.
 pub fn is_passing(id: DepartmentId) -> bool {
     id.0.as_u128() >= PASSING
 }
 
-/// What is still to be done with what was made.
+/// The pending follow-up commands for the resources created so far.
 #[derive(Debug, Default)]
 pub struct Administration {
     later: Vec<Command>,
 }
 
 impl Administration {
-    /// The next command; `number` was never given before.
+    /// Draws the next command. `number` must be unique.
     pub fn draw(&mut self, rng: &mut SplitMix, number: u64) -> Command {
         if !self.later.is_empty() && (self.later.len() >= LATER_MAX || rng.chance(500)) {
             let at = rng.below(self.later.len() as u64) as usize;
@@ -69,7 +69,7 @@ impl Administration {
     }
 }
 
-/// What makes something, and what is done with it afterwards, in any order.
+/// Draws a command that creates a resource, and its follow-up commands, which may run in any order.
 fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let label = name(&format!("passing-{}", id - PASSING));
     match rng.below(12) {
@@ -105,7 +105,7 @@ fn life(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
             (Command::CreateJoinToken(create), later)
         }
         5 => {
-            // Enough for all VMs on one node, whichever it is.
+            // Keep the ratio high enough for any one node to run all VMs.
             let vcpus_percent = 400 + 100 * u32::try_from(rng.below(4)).unwrap_or(0);
             let overcommit = Overcommit { vcpus_percent, memory_percent: 100, disk_percent: 100 };
             let settings = SettingsChange { background_mib_s: Some(vcpus_percent), ..Default::default() };
@@ -171,7 +171,7 @@ fn approval(token: JoinTokenId, label: Name) -> Vec<Command> {
     vec![
         Command::RequestJoin(Box::new(RequestJoin { admission })),
         Command::ApproveJoin(ApproveJoin { token, node }),
-        // Switched on, it would hold back a server whose token is from before an upgrade.
+        // Approval stays off: it would block a server whose token predates an upgrade.
         Command::SetJoinApproval(SetJoinApproval { is_required: false }),
         // Simulated nodes have no WireGuard.
         Command::SetTunnelEncryption(SetTunnelEncryption { is_on: false }),
@@ -184,7 +184,7 @@ fn egress(project: ProjectId) -> Command {
     Command::ChangeEgress(Box::new(ChangeEgress { project, allow, revoke: BTreeSet::new() }))
 }
 
-/// Half of those who ask have read something else.
+/// Draws a label change. Half of the changes carry a mismatched tag, as after a stale read.
 fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
     let value = LabelValue::try_from(format!("{}", rng.below(3))).expect("a digit is a value");
     let labels = [(name("floor"), rng.chance(800).then_some(value))].into();
@@ -219,7 +219,7 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         enabled: Some(false),
         revoke_tokens: true,
     };
-    // In any order: also of a user who is gone.
+    // The commands run in any order, so a token may be requested for a deleted user.
     let token = ApiTokenId(id.0);
     let make = CreateApiToken {
         id: token,
@@ -321,7 +321,7 @@ pub fn database_of(members: u8) -> Spec {
 
 /// A database of three members that nobody deletes.
 pub(crate) fn lasting_database(number: u64) -> Command {
-    // Above all that clients count to.
+    // The id is above all request numbers of the clients.
     create(ResourceId::from_u128(PASSING + (1 << 32) + u128::from(number)), false, database_of(3))
 }
 
@@ -333,7 +333,7 @@ fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let replace = ReplacePrimary { database: id, is_planned: true, basis: 0 };
     let later = vec![
         Command::ChangeResource(Box::new(change)),
-        // Whoever asks for it has seen another revision, mostly.
+        // This request usually names an outdated revision.
         Command::ReplacePrimary(replace),
         Command::AllowDatabaseExtension(AllowDatabaseExtension {
             extension: name("dblink"),
@@ -344,7 +344,7 @@ fn database(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     (create(id, false, database_of(members)), [later, through_trash(rng, Kind::Database, id)].concat())
 }
 
-/// With a retention so short that entries expire within a run.
+/// Draws a resource's trash commands, with a retention so short that entries expire within a run.
 fn through_trash(rng: &mut SplitMix, kind: Kind, id: ResourceId) -> Vec<Command> {
     let subject = Subject::Resource(ResourceKey { kind, id });
     vec![
@@ -355,9 +355,9 @@ fn through_trash(rng: &mut SplitMix, kind: Kind, id: ResourceId) -> Vec<Command>
     ]
 }
 
-/// Where data may be, and what the law says about it.
+/// Draws commands about data residency and its legal basis.
 fn law(rng: &mut SplitMix, number: u128) -> (Command, Vec<Command>) {
-    // VMs have the numbers of requests.
+    // A VM's id is the number of the request that created it.
     let vm = Subject::Vm(VmId::from_u128(u128::from(rng.below(number as u64 + 1))));
     let look = RecordAccess { access: Access::Console, subject: vm, abroad: None };
     let first = match rng.below(5) {
@@ -416,7 +416,7 @@ fn volume_of(replicas: u8) -> Spec {
     })
 }
 
-/// A volume that is saved, and deleted before or after its schedule.
+/// Draws a volume with backups, which is deleted before or after its schedule.
 fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let id = ResourceId::from_u128(id);
     let spec = |run: Option<BackupRun>, last: Option<VolumeBackup>| {
@@ -449,7 +449,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     (create(id, false, volume_of(1)), [later, through_trash(rng, Kind::Volume, id)].concat())
 }
 
-/// Addresses of a small pool, which runs out.
+/// Draws commands for floating IPs from a small pool, which runs out.
 fn floating(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     let id = ResourceId::from_u128(id);
     if rng.chance(200) {

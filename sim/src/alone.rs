@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, ffi::OsString};
 
 use scp_sim::checks::Violation;
 
-/// Runs it; says so if it began a thread that is still there. One for blocking work is, for seconds.
+/// Calls `run`, and reports a violation if it leaves a new thread. A blocking pool's thread lingers for seconds.
 pub fn watch<T>(run: impl FnOnce() -> T) -> (T, Option<Violation>) {
     let before = threads();
     let result = run();
@@ -13,7 +13,7 @@ pub fn watch<T>(run: impl FnOnce() -> T) -> (T, Option<Violation>) {
     (result, (begun > 0).then_some(Violation(why)))
 }
 
-/// Those of this process. Where the system does not tell, none.
+/// The ids of this process's threads; empty if the system does not list them.
 fn threads() -> BTreeSet<OsString> {
     let tasks = std::fs::read_dir("/proc/self/task");
     tasks.into_iter().flatten().flatten().map(|task| task.file_name()).collect()

@@ -11,52 +11,52 @@ use scp_state::State;
 
 use crate::host::News;
 
-/// Once in so many indices the state's invariants are recounted, on one host.
+/// Interval, in log indices, at which one host recounts the state's invariants.
 const RECOUNT_EVERY: u64 = 8;
-/// Once in so many, whole states are compared.
+/// Interval, in log indices, at which complete states are compared.
 const COMPARE_EVERY: u64 = 16;
-/// Up to this index, that is. Beyond it both are done more rarely, as the state grows: a long run would do little else.
+/// Beyond this index both checks become rarer as the state grows, or they would dominate a long run.
 const OFTEN_UNTIL: u64 = 1024;
 
-/// Whether what is done once in `every` indices is due at this one.
+/// Whether a check with the interval `every` is due at `index`.
 fn is_due(index: u64, every: u64) -> bool {
     index.is_multiple_of(every * index.div_ceil(OFTEN_UNTIL).next_power_of_two())
 }
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation(pub String);
 
-/// What has been seen so far, over the whole run.
+/// The observations that the safety checks accumulate during a run.
 #[derive(Debug, Default)]
 pub struct Checks {
     /// The highest term in which each host led. Its vote in that term was on its disk by then.
     led: BTreeMap<NodeId, u64>,
-    /// Hosts that know of another leader of that term: it outranks them (docs/decisions/0017), and no term has one
-    /// leader twice.
+    /// Hosts that know of another leader of the term that they led. That leader outranks them
+    /// (docs/decisions/0017), so they must not lead the term again.
     outranked: BTreeSet<NodeId>,
     /// The audit chain's head after each index: covers every command and its place in the log.
     heads: BTreeMap<u64, Digest>,
-    /// The whole state after some of them. To compare records is cheaper than to write them down for a digest;
-    /// of a state that is kept, memory holds what the next ones changed.
+    /// The complete state at some indices. Comparing records is cheaper than serializing them for a digest,
+    /// and a retained state costs memory only for the parts that changed later.
     states: BTreeMap<u64, Arc<State>>,
     /// Highest index seen applied on each host since it started.
     applied: BTreeMap<NodeId, u64>,
 }
 
 impl Checks {
-    /// A host's process was ended: what it had applied may be applied again.
+    /// Records a host's restart, after which it may apply entries again.
     pub fn restarted(&mut self, host: NodeId) {
         self.applied.remove(&host);
     }
 
-    /// A host's disk was put back: it comes back with an older term, until it is told better.
+    /// Records that a host's disk was restored, so the host may return with an older term.
     pub fn forgotten(&mut self, host: NodeId) {
         self.led.remove(&host);
         self.outranked.remove(&host);
     }
 
-    /// Looks at what is new about a process.
+    /// Checks the latest changes of a host's process.
     pub fn process(&mut self, host: NodeId, news: &News) -> Result<(), Violation> {
         let News { status, state } = news;
         let led = self.led.entry(host).or_default();
@@ -111,7 +111,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Instances of one VM with one epoch on two servers at once.
+    /// Checks that no VM runs on two servers with the same epoch.
     pub fn instances(&self, running: &[(NodeId, VmId, Epoch)]) -> Result<(), Violation> {
         let mut owners: BTreeMap<(VmId, Epoch), NodeId> = BTreeMap::new();
         for (node, vm, epoch) in running {

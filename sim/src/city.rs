@@ -39,19 +39,19 @@ use crate::{
     world::{Shared, World},
 };
 
-/// All hosts meet in time this often: then faults begin and clients ask. Between two such moments each
-/// host lives by itself, the one that is furthest behind first, until a packet reaches it or it sends
-/// one. So a packet is late by at most this much, and only at a host that had nothing to do.
+/// Interval at which all hosts synchronize, faults start and clients send requests. Within a window the hosts
+/// run one at a time, the one furthest behind first, until they receive or send a packet. So a packet is late
+/// by at most one window, and only at an idle host.
 pub const WINDOW_US: u64 = 20_000;
 
-/// Which run.
+/// The seed and the flags that select a run.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     pub seed: u64,
     pub tier: Tier,
-    /// So many nodes, whatever the seed says.
+    /// Overrides the number of nodes drawn from the seed.
     pub nodes: Option<usize>,
-    /// So much work, and no faults.
+    /// Runs the workload for this long, without faults.
     pub quiet_ms: Option<u64>,
     /// See [`Options::add_databases`].
     pub has_databases: bool,
@@ -63,9 +63,9 @@ pub struct Settings {
     pub has_outages: bool,
     /// Disks and nodes are slow.
     pub is_slow: bool,
-    /// Print what happens while it happens.
+    /// Print events as they happen.
     pub aloud: bool,
-    /// Write down here what a person wants to see of it.
+    /// Receives the human-readable record of the run.
     pub record: Option<SharedRecord>,
 }
 
@@ -74,7 +74,7 @@ pub struct Settings {
 pub struct Verdict {
     pub violation: Option<Violation>,
     pub digest: u64,
-    /// Sent between hosts.
+    /// Number of packets sent between hosts.
     pub packets: u64,
     pub virtual_ms: u64,
     pub answered: u64,
@@ -109,7 +109,7 @@ pub struct City {
 }
 
 impl City {
-    /// Its servers keep their keys in the directory `scratch`.
+    /// Creates a city whose servers store their keys in the directory `scratch`.
     pub fn new(settings: &Settings, scratch: &Path) -> Self {
         let mut rng = SplitMix::new(settings.seed);
         let mut options = Options::draw(&mut rng);
@@ -136,7 +136,7 @@ impl City {
         if settings.has_data_faults {
             city.shared.stalls.enable();
         }
-        // The release before has no databases.
+        // The previous release has no databases.
         if !settings.has_databases {
             city.upgrade = Upgrade::draw(settings.seed, &mut city.hosts, city.options.safety_ms);
         }
@@ -187,7 +187,7 @@ impl City {
         }
     }
 
-    /// The whole run.
+    /// Runs all phases of the simulation.
     pub fn run(&mut self) -> Verdict {
         let violation = heads::play(self.seed).err().or_else(|| crate::migration::run(self.seed).err());
         let violation = violation.or_else(|| self.phases().err());
@@ -213,7 +213,7 @@ impl City {
         let end_us = self.now_us + self.options.safety_ms * 1000;
         let mut upgrade = self.upgrade.take();
         let mut late = LateReports::draw(self.seed).filter(|_| self.options.databases > 0);
-        // With numbers of their own, like late reports.
+        // Use separate random generators, so that the seed's other draws do not change.
         let mut data_faults = self.shared.stalls.is_enabled().then(|| SplitMix::new(self.seed ^ 0xda7a));
         let mut slowness = self.options.is_slow.then(|| SplitMix::new(self.seed ^ 0x510e));
         while self.now_us < end_us {
@@ -251,7 +251,7 @@ impl City {
         self.finish()
     }
 
-    /// One window of everything.
+    /// Advances the city by one window.
     pub fn tick(&mut self) -> Result<(), Violation> {
         self.now_us += WINDOW_US;
         for host in &self.hosts {
@@ -283,7 +283,7 @@ impl City {
         (behind.0 < self.now_us).then_some(behind.1)
     }
 
-    /// One host lives until its next packet, until it sends one, or to the end of the window.
+    /// Runs one host until it receives or sends a packet, or the window ends.
     fn step(&mut self, at: usize) -> Result<(), Violation> {
         logs::lives(usize::from(self.options.site.number) * self.options.nodes + at, self.now_us);
         let host = &mut self.hosts[at];
@@ -351,13 +351,13 @@ impl City {
         self.checks.restarted(id);
     }
 
-    /// Its disk is not what it was: what it had done is judged again.
+    /// Resets the checks' history of a host whose disk has changed.
     pub fn forget(&mut self, at: usize) {
         let id = self.hosts[at].id;
         self.checks.forgotten(id);
     }
 
-    /// Ticks until something holds, at most the liveness time.
+    /// Ticks until the condition holds, at most for the liveness time limit.
     fn until(&mut self, what: &str, holds: impl FnMut(&mut Self) -> bool) -> Result<(), Violation> {
         self.within(self.options.liveness_ms, what, holds)
     }
@@ -381,7 +381,7 @@ impl City {
         Ok(())
     }
 
-    /// Asks one host until it answers, without clients; for the foundation.
+    /// Sends a command to one host until it responds, bypassing the clients. Used for setup.
     fn ask(&mut self, at: usize, command: Command) -> Result<(), Violation> {
         let request = request_id(&mut self.rng);
         let task = Task { client: 0, request, what: What::Write(command) };
@@ -390,7 +390,7 @@ impl City {
         host.spawn(workload::carry_out(asked, task, self.outcomes.clone()));
         let mut answered = None;
         self.until("a command is answered", |city| {
-            // Clients that gave up may be answered yet.
+            // Skip late responses to clients that have given up.
             let done = city.outcomes.take().into_iter().find(|done| done.task.request == request);
             answered = done.or(answered.take());
             answered.is_some()

@@ -30,12 +30,12 @@ struct Asking {
     task: Task,
     begun_us: u64,
     asked_us: u64,
-    /// The host that is asked, and since when; none: it has answered.
+    /// The host that has the request, and since when; `None` after its response.
     on: Option<(usize, u64)>,
 }
 
 impl Asking {
-    /// The host that was asked has answered, or is not waited for any longer.
+    /// Records the end of an attempt: the host has responded, or the client has stopped waiting.
     fn over(&mut self, city: &City, ended_us: Option<u64>, outcome: Seen) {
         if let Some((at, begun_us)) = self.on.take() {
             let node = Some(at);
@@ -51,7 +51,7 @@ impl Clients {
         Self { rng, think_us, patience_us, clients, stopped: false }
     }
 
-    /// No new requests; those in progress are repeated until they are answered.
+    /// Stops new requests; those in progress are retried until they are answered.
     pub fn stop(&mut self) {
         self.stopped = true;
     }
@@ -86,8 +86,8 @@ impl Clients {
                 let nodes: Vec<_> = city.hosts.iter().map(|host| host.id).collect();
                 let what = city.ledger.draw(&mut self.rng, now_us, &nodes);
                 let task = Task { client: number, request: request_id(&mut self.rng), what };
-                // Within the window, so that faults, which begin with windows, meet requests half done. A
-                // host's instants are up to a millisecond early.
+                // Start the request within the window, so that faults, which start with windows, interrupt it
+                // halfway. A host's instants are up to a millisecond early.
                 let delay_ms = self.rng.below(WINDOW_US / 1000);
                 let begun_us = now_us + delay_ms.saturating_sub(2) * 1000;
                 client.asking = Some(Asking { task: task.clone(), begun_us, asked_us: now_us, on: None });
@@ -103,7 +103,7 @@ impl Clients {
         }
     }
 
-    /// Gives the task to a node that runs, if the one that was picked does; says which was picked.
+    /// Picks a node and gives it the task if it is running. Returns the node's index.
     fn ask(&mut self, city: &City, task: Task, delay_ms: u64) -> usize {
         let at = self.rng.below(city.hosts.len() as u64) as usize;
         let host = &city.hosts[at];
@@ -127,7 +127,7 @@ impl Clients {
         asking.over(city, Some(*at_us), seen(outcome));
         if let Outcome::Failed(_) = outcome {
             city.ledger.failed += 1;
-            // Asked again at the next step.
+            // Backdate the request, so that the next step retries it.
             asking.asked_us = now_us.saturating_sub(self.patience_us + 1);
             return;
         }
@@ -136,7 +136,7 @@ impl Clients {
         client.next_us = now_us + self.rng.below(2 * self.think_us + 1);
     }
 
-    /// What never got an answer.
+    /// Records all unanswered requests as having an unknown outcome.
     pub fn abandon(&mut self, city: &mut City) {
         for client in &mut self.clients {
             if let Some(mut asking) = client.asking.take() {

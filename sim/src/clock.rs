@@ -20,7 +20,7 @@ pub const EPOCH_MS: u64 = 1_767_225_600_000;
 pub struct HostTime {
     /// How far the host's wall clock is off.
     pub offset_ms: AtomicI64,
-    /// How long ago the simulation's time began, for every clock of the city: quiet days, left out.
+    /// Skipped idle time, which is added to every clock of the city.
     pub age_ms: AtomicU64,
     inner: Mutex<Inner>,
 }
@@ -30,11 +30,11 @@ struct Inner {
     /// The same moment in the city's and the host's own time.
     city_us: u64,
     own_us: u64,
-    /// The host's own time runs so many parts per million fast; negative: slow.
+    /// Drift of the host's clock in parts per million; negative if it is slow.
     drift_ppm: i64,
     /// When the process's runtime began, and the host's own time then.
     began: Option<(Instant, u64)>,
-    /// The runtime turns right now, so its clock is to be read.
+    /// The runtime is running now, so the time must be read from its clock.
     turns: bool,
 }
 
@@ -67,7 +67,7 @@ impl HostTime {
         self.inner().city_now()
     }
 
-    /// What a clock that is right says at a moment of the city.
+    /// The correct wall-clock time at `city_us`.
     pub fn right(&self, city_us: u64) -> Timestamp {
         Timestamp(EPOCH_MS + self.age_ms.load(Ordering::Relaxed) + city_us / 1000)
     }
@@ -81,13 +81,13 @@ impl HostTime {
         self.inner().drift_ppm = drift_ppm;
     }
 
-    /// A process begins, on a runtime whose clock says `now`.
+    /// Records the start of a process whose runtime's clock reads `now`.
     pub fn begin(&self, now: Instant) {
         let mut inner = self.inner();
         inner.began = Some((now, inner.own_us));
     }
 
-    /// The runtime turns from here on; at which of its instants the city's time is `to_us`.
+    /// Marks the runtime as running, and returns its instant for the city's time `to_us`.
     pub fn turn(&self, to_us: u64) -> Instant {
         let mut inner = self.inner();
         let (began, own_began_us) = inner.began.expect("only what has begun turns");
@@ -96,7 +96,7 @@ impl HostTime {
         began + std::time::Duration::from_millis((own_us - own_began_us) / 1000)
     }
 
-    /// The runtime stands again: at `to_us`, or earlier if it was interrupted.
+    /// Marks the runtime as stopped: at `to_us`, or earlier if it was interrupted.
     pub fn stand(&self, to_us: u64, interrupted: bool) {
         let mut inner = self.inner();
         let (own_now_us, city_now_us) = (inner.own_now(), inner.city_now());
@@ -116,7 +116,7 @@ impl HostTime {
         inner.city_us = inner.city_us.max(to_us);
     }
 
-    /// The same, and the host stands still.
+    /// Advances the city's time to `to_us` while the host is paused and its clock is stopped.
     pub fn freeze(&self, to_us: u64) {
         let mut inner = self.inner();
         inner.city_us = inner.city_us.max(to_us);

@@ -29,7 +29,7 @@ use crate::stalls::{Process, Stalls};
 /// A member: its node and its database.
 type Key = (NodeId, ResourceId);
 
-/// All hosts see the same: a member is reached whenever its server is on.
+/// The database members of all hosts. A member is reachable whenever its server is on.
 #[derive(Clone, Default)]
 pub struct Databases(Arc<Mutex<Things>>);
 
@@ -40,29 +40,29 @@ struct Things {
     rows: u64,
     stalls: Stalls,
     clocks: BTreeMap<NodeId, Clock>,
-    /// As the newest state has them, in runs with data faults.
+    /// Each database's status in the newest state, in runs with data faults.
     statuses: BTreeMap<ResourceId, DatabaseStatus>,
     down: BTreeSet<NodeId>,
     /// See [`Databases::expect_detection`].
     expects_detection: bool,
-    /// The first promise that was broken.
+    /// The first violated invariant.
     broken: Option<String>,
 }
 
 struct Member {
     order: EnsureMember,
-    /// Its engine runs, as it was ordered last.
+    /// The member's engine runs with its latest configuration.
     is_running: bool,
     /// With data faults: the engine does not run until the member has proved its data.
     is_engine_stopped: bool,
-    /// It was the primary when its database went to the trash, and has had no other role since.
+    /// The member was the primary when its database went to the trash, and has had no other role since.
     is_dormant_primary: bool,
     disk: Disk,
     backup: Disk,
-    /// What it held before it was damaged, until it has all rows again.
+    /// The member's disk before it was damaged, retained until it has all rows again.
     undamaged: Option<Disk>,
     memory: Memory,
-    /// Each takes half a second.
+    /// Number of polls so far, each of which counts as half a second.
     looks: u64,
     followers: Followers,
     asked: Option<Asked>,
@@ -72,7 +72,7 @@ struct Member {
 #[derive(Clone, Default)]
 struct Disk {
     is_made: bool,
-    /// It takes writes.
+    /// The member accepts writes.
     is_primary: bool,
     timeline: u64,
     rows: Vec<u64>,
@@ -98,7 +98,7 @@ impl Member {
         }
     }
 
-    /// What the state may assume of it: damage counts from the moment when the data is used.
+    /// The disk contents that the state may assume: damage counts only once the data is used.
     fn assumed(&self) -> &Disk {
         self.undamaged.as_ref().unwrap_or(&self.disk)
     }
@@ -113,16 +113,16 @@ impl Databases {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A promise that was broken, if one was.
+    /// The first violated invariant, if any.
     pub fn broken(&self) -> Option<String> {
         self.things().broken.clone()
     }
 
-    /// The next primary is one of the confirmed members, so one of them has every acknowledged row. Those that are confirmed
-    /// together with the choice of a primary all have.
+    /// Checks that a confirmed member has every acknowledged row, because one of them becomes the next
+    /// primary. Members that are confirmed when a primary is chosen must all have every row.
     pub fn misjudged(&self, database: ResourceId, status: &DatabaseStatus) -> Option<String> {
         let things = self.things();
-        // Who has it has those before it.
+        // A member with the last row also has all earlier rows.
         let last = things.acknowledged.get(&database)?.last()?;
         let member = |node: NodeId| things.members.get(&(node, database));
         let lacks =
@@ -142,7 +142,7 @@ impl Databases {
         self.things().members.get(&(me, database)).map(|member| member.order.epoch)
     }
 
-    /// Engines end; what is on disks stays.
+    /// Stops a server's engines, and retains their disks.
     pub fn power_off(&self, me: NodeId) {
         let mut things = self.things();
         let must_prove = things.stalls.is_enabled();
@@ -207,7 +207,7 @@ impl Databases {
         }
     }
 
-    /// Everything of a host; clients go on writing.
+    /// Returns the facts of a host's members, and lets clients write.
     pub fn observe(&self, me: NodeId) -> Vec<Fact> {
         let mut things = self.things();
         let members: Vec<Key> = things.members.keys().filter(|(node, _)| *node == me).copied().collect();
@@ -237,7 +237,7 @@ impl Things {
         };
         let EnsureMember { database, epoch, generation, .. } = order;
         let member = &self.members[&key];
-        // Of an engine that ended with its server nothing is known but that it was here.
+        // An engine that stopped with its server reports only its existence, with revision 0.
         let revision = if member.is_running { order.revision } else { 0 };
         let (sequence, health) = (member.memory.proof.reported(), MemberHealth::default());
         Some(Fact::Member(MemberFact { database, epoch, generation, revision, run, sequence, health }))
@@ -275,7 +275,7 @@ impl Things {
         Position { timeline: member.disk.timeline, offset: member.disk.rows.len() as u64 }
     }
 
-    /// It takes writes from now on, if it did not.
+    /// Makes the member accept writes, unless it already does.
     fn begin(&mut self, key: Key) {
         let newest =
             self.members.iter().filter(|((_, of), _)| *of == key.1).map(|(_, it)| it.disk.timeline).max();
@@ -299,7 +299,7 @@ impl Things {
         }
     }
 
-    /// One row, to all who follow. What the primary says of them.
+    /// Writes one row and replicates it. Returns the primary's report about its replicas.
     fn write(&mut self, key: Key, wanted: &ReplicationSpec<'_>) -> MemberRun {
         self.rows += 1;
         let row = self.rows;
@@ -309,7 +309,7 @@ impl Things {
             self.follow(key, (*node, key.1));
         }
         self.members.get_mut(&key).expect("whoever writes was found").disk.rows.push(row);
-        // Now and then one of them is behind by this row.
+        // Sometimes a replica lags by this row.
         let is_quick = |node: &&NodeId| !(row + node.0).is_multiple_of(3);
         let quick: BTreeSet<NodeId> = here.iter().filter(is_quick).copied().collect();
         quick.iter().for_each(|node| {
@@ -348,7 +348,7 @@ impl Things {
             && path.into_iter().all(|(node, process)| self.stalls.answers(node, process))
     }
 
-    /// Whether the second has everything of the first now.
+    /// Copies all rows to `to` if it follows `from`, and returns whether it does.
     fn follow(&mut self, from: Key, to: Key) -> bool {
         if !self.is_following(from, to) {
             return false;

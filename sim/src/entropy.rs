@@ -66,7 +66,7 @@ impl SplitMix {
         self.below(1000) < permille
     }
 
-    /// One of them; they are not empty.
+    /// Picks a random element of a non-empty slice.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len() as u64) as usize]
     }
@@ -77,7 +77,7 @@ impl SplitMix {
     }
 }
 
-/// The C library's function of this name, for the whole process.
+/// Overrides the C library's `getrandom` for the whole process.
 ///
 /// # Safety
 /// `buffer` points to `length` writable bytes, as for the system call.
@@ -109,14 +109,14 @@ unsafe fn system(buffer: *mut u8, length: usize, flags: u32) -> isize {
     }
 }
 
-/// What functions of the C library answer when they fail: -1, and `errno` says why.
+/// Fails like a C library function: sets `errno` and returns -1.
 fn failed(error: Errno) -> libc::c_int {
     // SAFETY: the C library gives each thread a place of its own, which lives as long as the thread.
     unsafe { libc::__errno_location().write(error.raw_os_error()) };
     -1
 }
 
-/// The C library's function of this name, for the whole process.
+/// Overrides the C library's `clock_gettime` for the whole process.
 ///
 /// # Safety
 /// `time` points to a place for a time, as for the system call.
@@ -137,8 +137,8 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
     0
 }
 
-// `syscall` as the C library has it (System V calling convention in, the kernel's out; -1 and errno for
-// errors), but for one number. A C function with variable arguments cannot be written in Rust.
+// Reimplements the C library's `syscall` (System V calling convention in, the kernel's out; -1 and errno for
+// errors) to intercept `getrandom`. A C function with variable arguments cannot be written in Rust.
 #[cfg(target_arch = "x86_64")]
 std::arch::global_asm!(
     ".globl syscall",

@@ -13,48 +13,48 @@ use scp_raft::{
 
 use crate::{city::City, entropy::SplitMix, net::Link};
 
-/// A disk that loses power does at most so many more operations.
+/// Maximum number of further operations of a disk that is losing power.
 const OPERATIONS_LEFT_MAX: u64 = 8;
-/// Of a thousand power cuts so many come in the middle of a long write, which is spread over several sectors.
+/// Share of power cuts, in thousandths, that interrupt a write of several sectors.
 const LONG_WRITE_PERMILLE: u64 = 600;
 const LONG_WRITE_BYTES: u64 = 520;
-/// It is waited so long for them; then the power goes between two.
+/// How long a power cut waits for those disk operations before it happens between two of them.
 const OPERATIONS_WAIT_US: u64 = 2_000_000;
-/// Whom a fault meets is the leader so many times of a thousand; else it is anyone.
+/// Chance, in thousandths, that a fault targets the leader instead of a random host.
 const LEADER_PERMILLE: u64 = 300;
 
-/// A server stands still, and after that is not reached for a while longer, so many times of a thousand.
+/// Chance, in thousandths, that a paused server stays unreachable for a while after it resumes.
 const REACHED_LATE_PERMILLE: u64 = 600;
-/// Of a thousand servers that are cut off so many stand still at first.
+/// Chance, in thousandths, that an isolated server is also paused at first.
 const SUSPENDED_PERMILLE: u64 = 500;
 
-/// Draws faults and takes them away again.
+/// Draws, injects and reverts faults.
 pub struct Faulter {
     rng: SplitMix,
     next_us: u64,
-    /// What is to be undone, and when.
+    /// The scheduled ends of faults, with their times.
     ends: Vec<(u64, End)>,
-    /// What hosts' disks were, until they are put back.
+    /// Backups of hosts' disks that will be restored.
     backups: BTreeMap<usize, MemDisk>,
 }
 
 /// How a fault ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// The disk has gone already, in the middle of something; now the rest goes.
+    /// The disk has already lost power during an operation; now the rest of the server does.
     Dark(usize, u64),
     Start(usize),
     HealNet,
     FreeDisk(usize),
     Drivers(usize),
-    /// One of its guests ends by itself.
+    /// One of the host's guests exits by itself.
     Guest(usize),
-    /// Whoever leads now is killed.
+    /// The current leader is killed.
     Behead,
     Rejoin(usize),
-    /// Damage on its disk is repaired.
+    /// The damage on the host's disk is repaired.
     Repair(usize),
-    /// Its process has had the time to end in order; then it is started again.
+    /// The host's process has had time to stop gracefully, and is restarted later.
     Off(usize, u64),
     PutBack(usize),
     RightClock(usize),
@@ -88,17 +88,17 @@ enum Kind {
 /// How a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stop {
-    /// What was written survives, guests run on.
+    /// Only the process dies: written data survives, and guests keep running.
     Killed,
-    /// What was not synced may be lost or torn, guests end. In the middle of a write, if one comes within
-    /// so many microseconds.
+    /// Unsynced data may be lost or torn, and guests stop. The cut interrupts a write, if one starts within
+    /// this many microseconds.
     PowerCut(u64),
 }
 
-/// Whom a fault meets, as a person sees it, and when it ends by itself.
+/// For the report: the affected host, the kind of fault, and its scheduled end.
 type Met = (usize, Seen, Option<u64>);
 
-/// Says it; `met` is for the eyes only.
+/// Logs the start of a fault. `met` goes only to the report, not to the digest.
 fn strike(city: &City, who: &str, text: impl Into<String>, met: impl IntoIterator<Item = Met>) {
     let (now_us, text) = (city.now_us(), text.into());
     let trace = &mut city.net.lock().trace;
@@ -108,7 +108,7 @@ fn strike(city: &City, who: &str, text: impl Into<String>, met: impl IntoIterato
     trace.digest_line(now_us / 1000, who, text);
 }
 
-/// These are over.
+/// Records that these faults have ended on these nodes.
 fn over(city: &City, nodes: std::ops::Range<usize>, faults: &[Seen]) {
     let trace = &mut city.net.lock().trace;
     for node in nodes {
@@ -123,7 +123,7 @@ impl Faulter {
         Self { rng, next_us: 0, ends: Vec::new(), backups: BTreeMap::new() }
     }
 
-    /// Ends what is due, begins what comes next.
+    /// Ends the faults that are due, and starts the next one.
     pub fn step(&mut self, city: &mut City) {
         let now_us = city.now_us();
         let is_due = |(at, end): &(u64, End)| {
@@ -145,7 +145,7 @@ impl Faulter {
         self.next_us = now_us + self.rng.between(1, 2 * city.options.fault_every_ms) * 1000;
     }
 
-    /// Takes every fault away.
+    /// Reverts all faults.
     pub fn heal(&mut self, city: &mut City) {
         while let Some((_, end)) = self.ends.pop() {
             self.end(city, end);
@@ -167,7 +167,7 @@ impl Faulter {
         }
     }
 
-    /// The whole city loses power, with all that was not synced, and gets it back.
+    /// Power-cycles the whole city, which loses all unsynced data.
     pub fn darken(&mut self, city: &mut City) {
         city.say("city", "everything loses power once more");
         for at in 0..city.hosts.len() {
@@ -178,7 +178,7 @@ impl Faulter {
         (0..city.hosts.len()).for_each(|at| city.start(at));
     }
 
-    /// Whom a fault meets.
+    /// Picks the host that a fault targets.
     fn target(&mut self, city: &City) -> usize {
         let any = self.rng.below(city.hosts.len() as u64) as usize;
         leader(city).filter(|_| self.rng.chance(LEADER_PERMILLE)).unwrap_or(any)
@@ -245,8 +245,8 @@ impl Faulter {
                 strike(city, &name, format!("stands still for {for_ms} ms"), met);
                 stand_still(city, at, until_us);
                 if self.rng.chance(REACHED_LATE_PERMILLE) {
-                    // Its clock stood still with it, so it goes on as what it was; who could tell it better is not
-                    // heard at once, as when switches have to learn again where a moved machine is.
+                    // The host's clock was paused too, so it resumes in its old role. Peers that could correct it stay
+                    // unreachable for a while, as when switches must relearn where a moved machine is.
                     city.net.lock().set_apart(city.hosts[at].id);
                     self.ends.push((until_us + self.rng.between(200, 2_000) * 1000, End::Rejoin(at)));
                 }
@@ -310,7 +310,7 @@ impl Faulter {
         }
         let name = city.hosts[at].name.to_string();
         if let Stop::PowerCut(within_us) = how {
-            // The disk goes first, in the middle of what it is just about to do.
+            // The disk loses power first, during one of its next operations.
             let disk = &city.hosts[at].disk;
             if self.rng.chance(LONG_WRITE_PERMILLE) {
                 disk.crash_in_write_of(self.rng.between(LONG_WRITE_BYTES, 3 * LONG_WRITE_BYTES) as usize);
@@ -326,7 +326,7 @@ impl Faulter {
         self.ends.push((until_us, End::Start(at)));
     }
 
-    /// Its process ends in order, its server and its guests run on.
+    /// Restarts a host's process gracefully, while its server and guests keep running.
     fn restart(&mut self, city: &mut City, at: usize, until_us: u64) {
         let Some(process) = city.hosts[at].process().cloned() else { return };
         strike(city, city.hosts[at].name.as_str(), "its process ends in order", [(at, Seen::Crash, None)]);
@@ -355,7 +355,7 @@ impl Faulter {
             on.map(|(host, _)| host.name.to_string()).collect::<Vec<_>>().join(",")
         };
         let arrow = if both_ways { "|" } else { "-|" };
-        // The smaller side is the one that is cut off; one way, the one that is not heard.
+        // Report the smaller side as cut off; in a one-way partition, the side whose packets are dropped.
         let fewer = side.iter().filter(|on| **on).count() * 2 <= side.len();
         let (cut_off, fault) = if both_ways { (fewer, Seen::Partition) } else { (true, Seen::OneWay) };
         let met = side.iter().enumerate().filter(|(_, on)| **on == cut_off).map(|(at, _)| (at, fault, None));
@@ -372,8 +372,8 @@ impl Faulter {
         self.ends.push((until_us, End::HealNet));
     }
 
-    /// Nothing reaches it or comes from it for long enough to be declared down; what it has to tell, it
-    /// tries to tell all the while.
+    /// Cuts a host off in both directions for long enough to be declared down. It keeps trying to send its
+    /// reports meanwhile.
     fn isolate(&mut self, city: &mut City, at: usize) {
         let for_us = self.rng.between(3_000, 12_000) * 1000;
         let host = &city.hosts[at];
@@ -391,7 +391,7 @@ impl Faulter {
         self.ends.push((city.now_us() + for_us, End::Rejoin(at)));
     }
 
-    /// Less than half of the city, all at once.
+    /// Takes a minority of the hosts away at the same time.
     fn vanish(&mut self, city: &mut City) {
         let most = (city.hosts.len() as u64 - 1) / 2;
         let mut left: Vec<usize> = (0..city.hosts.len()).collect();
@@ -484,13 +484,13 @@ impl Faulter {
     }
 }
 
-/// The whole server, its kernel too.
+/// Pauses the whole server, including its kernel.
 fn stand_still(city: &mut City, at: usize, until_us: u64) {
     city.hosts[at].paused_until_us = until_us;
     city.net.lock().set_kernel_off(city.hosts[at].id, until_us);
 }
 
-/// Who holds itself to lead, the first of them.
+/// The first host that considers itself the leader.
 fn leader(city: &City) -> Option<usize> {
     city.hosts.iter().position(|host| {
         let process = host.process();

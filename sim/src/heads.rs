@@ -29,17 +29,17 @@ struct Disk {
     memory: [u64; CELLS],
     files: Files,
     is_linked: bool,
-    /// It forgot something, and the head that was there did not live to tell it again.
+    /// The replica's server has crashed since the guest started, so it may lack unflushed writes.
     has_forgotten: bool,
-    /// Asked and not carried out. The bytes of a numbered flush are its mark.
+    /// Requests that are not yet executed. The bytes of a numbered flush are its mark.
     asked: Vec<(Ticket, Vec<u64>, Command)>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Cell {
-    /// The newest write that was asked for.
+    /// The newest requested write.
     asked: u64,
-    /// The newest that was acknowledged, and that was acknowledged before a flush that was.
+    /// The newest acknowledged write. The next field is the newest that an acknowledged flush covers.
     answered: u64,
     flushed: u64,
 }
@@ -48,19 +48,19 @@ struct HeadRig {
     rng: SplitMix,
     core: Core,
     disks: BTreeMap<NodeId, Disk>,
-    /// The city: who has a copy, and whether in sync.
+    /// The city's view: which nodes have replicas, and which of those are in sync.
     city: Order,
     cells: [Cell; CELLS],
     /// Bytes under each ticket: what is written, or was read.
     bytes: BTreeMap<Ticket, Vec<u64>>,
     asked: BTreeMap<Ticket, (Command, Vec<u64>)>,
-    /// Answered before.
+    /// Requests that were already answered.
     written: BTreeMap<Ticket, (Command, Vec<u64>)>,
     writes: u64,
     answers: u64,
-    /// The first promise that was not kept.
+    /// The first violated invariant.
     broken: Option<String>,
-    /// Until the next guest begins: the requests of the last one that were not answered.
+    /// The previous guest's unanswered requests, retained until the next guest starts.
     unanswered: Option<Vec<(Command, u64)>>,
 }
 
@@ -129,7 +129,7 @@ impl HeadRig {
         self.begin();
     }
 
-    /// A guest that begins finds what the chosen replica has by then: everything that the last one was told is safe.
+    /// Starts a guest on the selected replica's contents, which must include all of the previous guest's durable writes.
     fn begin(&mut self) {
         let Some(pending) = self.unanswered.take_if(|_| self.core.sync().is_ready) else { return };
         let in_sync = self.in_sync();
@@ -153,7 +153,7 @@ impl HeadRig {
         self.disks.values_mut().for_each(|disk| disk.has_forgotten = false);
     }
 
-    /// The guest asks for something.
+    /// Submits a random guest request.
     fn ask(&mut self) {
         if self.asked.len() >= 16 || !self.core.sync().is_ready {
             return;
@@ -169,10 +169,10 @@ impl HeadRig {
             5 => (Command::Flush, Vec::new()),
             6 => {
                 self.writes += 1;
-                // A number, too, so that each write can be told from the others.
+                // Zeroing also writes a unique number, so that all writes can be told apart.
                 (Command::Zero(range), vec![self.writes; to - from])
             }
-            // What it has to read: whatever was asked for before, in that order.
+            // A read must return the newest write that was requested before it.
             _ => (Command::Read(range), self.cells[from..to].iter().map(|cell| cell.asked).collect()),
         };
         let ticket = self.core.guest(command);
@@ -181,7 +181,7 @@ impl HeadRig {
             self.bytes.insert(ticket, bytes.clone());
         }
         let expected = match command {
-            // What it covers: all that was acknowledged by now.
+            // A flush covers all writes acknowledged so far.
             Command::Flush => self.cells.iter().map(|cell| cell.answered).collect(),
             _ => bytes,
         };
@@ -229,12 +229,12 @@ impl HeadRig {
         }
     }
 
-    /// Of the bytes under a ticket those that a command is about.
+    /// The part of a ticket's bytes that lies in the command's range.
     fn part(&self, of: Ticket, command: Command) -> Vec<u64> {
         let (Command::Write(range) | Command::Zero(range)) = command else { return Vec::new() };
         let whole = match self.asked.get(&of).or_else(|| self.written.get(&of)) {
             Some((Command::Write(whole) | Command::Zero(whole), _)) => cells(*whole).start,
-            // What is copied from one replica to another.
+            // A resync's buffer starts at the command's own range.
             _ => cells(range).start,
         };
         self.bytes[&of][cells(range).start - whole..cells(range).end - whole].to_vec()
@@ -262,7 +262,7 @@ impl HeadRig {
         }
     }
 
-    /// Some replica does some of what it was asked for: it works on several things at once.
+    /// Executes a random pending request of a random replica, because replicas work concurrently.
     fn carry_out_one(&mut self) {
         let busy: Vec<NodeId> =
             self.disks.iter().filter(|(_, disk)| !disk.asked.is_empty()).map(|(node, _)| *node).collect();
@@ -303,7 +303,7 @@ impl HeadRig {
         }
     }
 
-    /// Replica and head lose sight of each other; or the replica's server dies, and forgets.
+    /// Disconnects a replica. With `forgets`, its server also dies and loses unflushed writes.
     fn break_link(&mut self, forgets: bool) {
         let nodes: Vec<NodeId> = self.disks.keys().copied().collect();
         let node = nodes[self.draw(nodes.len())];
@@ -312,7 +312,7 @@ impl HeadRig {
 
     fn break_link_of(&mut self, node: NodeId, forgets: bool) {
         let disk = self.disks.get_mut(&node).expect("it was listed");
-        // What was on its way is done or not.
+        // Each request in flight may or may not be executed.
         for (ticket, written, command) in std::mem::take(&mut disk.asked) {
             if self.rng.chance(500) && !matches!(command, Command::Read(_)) {
                 Self::carry_out(disk, &mut self.bytes, ticket, &written, command);
@@ -347,7 +347,7 @@ impl HeadRig {
         }
     }
 
-    /// As `control/state/src/apply/volume.rs` has it.
+    /// Applies the head's report to the city, as `control/state/src/apply/volume.rs` does.
     fn tell_city(&mut self) {
         let sync = self.core.sync();
         if sync.revision != self.city.revision {
@@ -370,13 +370,13 @@ impl HeadRig {
         if self.city.replicas != before || !sync.level.is_empty() {
             self.city.revision += 1;
         }
-        // The word comes back later, or not at all.
+        // The city's update may reach the head later, or never.
         if self.rng.chance(700) {
             self.core.order(&self.city.clone());
         }
     }
 
-    /// One of the copies, which are all level, stays away. The guest is answered as soon as the city calls it stale.
+    /// Disconnects one of the replicas, which are all in sync. The guest is answered as soon as the city marks it stale.
     fn go_on_without_one(&mut self) {
         self.break_link(true);
         self.act();
@@ -434,14 +434,14 @@ impl HeadRig {
     }
 }
 
-/// Requests, faults and answers of one world.
+/// Number of random requests, faults and responses per simulated volume.
 const STEPS: u32 = 1_200;
-/// Random faults seldom leave time for a backup and for writes after it: these rounds do.
+/// Number of scripted damage rounds. Random faults seldom leave time for a backup and for writes after it.
 const DAMAGE_ROUNDS: u32 = 6;
-/// A quarter of an hour of a volume's life takes no longer than a tick of the city.
+/// Number of volumes simulated per seed. Each costs no more than a tick of the city.
 const WORLDS: u64 = 3;
 
-/// Plays what the seed gives. Says how many requests were answered.
+/// Runs a seed, and returns the number of answered requests.
 pub fn play(seed: u64) -> Result<u64, Violation> {
     let mut answers = 0;
     for number in 0..WORLDS {
@@ -474,7 +474,7 @@ mod tests {
         assert!(answers > 20_000, "only {answers} requests were answered");
     }
 
-    /// Its last flush overtook a write that had been answered without it.
+    /// Regression: a replica's last flush overtook a write that had been acknowledged without that replica.
     #[test]
     fn a_copy_is_level_only_when_it_has_flushed_all_that_was_answered() {
         for seed in [800_601, 800_687, 800_925, 801_542] {

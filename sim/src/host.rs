@@ -43,7 +43,7 @@ use crate::{
     world::World,
 };
 
-/// How much a host's log holds: small, so that what happens rarely in production happens in every run.
+/// Size limits of a host's log. They are small, so that events that are rare in production occur in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sizes {
     pub segment_bytes: u64,
@@ -52,12 +52,12 @@ pub struct Sizes {
     pub chunk_bytes: usize,
 }
 
-/// What a started process looks like from outside.
+/// The simulator's handles to a started process.
 #[derive(Clone)]
 pub struct Process {
     pub core: Arc<Core>,
     pub cluster: Arc<dyn Cluster>,
-    /// What root on the server asks; only in a city with a partner.
+    /// The API of the server's local socket; only in a city with a partner.
     pub api: Option<Router>,
 }
 
@@ -67,7 +67,7 @@ pub struct Host {
     pub name: Name,
     pub site: Site,
     pub zone: Name,
-    /// Where its mesh listens.
+    /// The host's mesh address.
     pub address: SocketAddr,
     pub tier: Tier,
     pub key: NodeKey,
@@ -75,16 +75,16 @@ pub struct Host {
     pub world: Arc<World>,
     pub time: Arc<HostTime>,
     pub sizes: Sizes,
-    /// Since when its process is not there, in the simulation's time.
+    /// The simulation time at which the host's process stopped.
     pub off_since_us: Option<u64>,
-    /// Until when, in the simulation's time, the host stands still.
+    /// The simulation time until which the host is paused.
     pub paused_until_us: u64,
-    /// Damage on its disk, until a process has started on it.
+    /// A flipped bit on the host's disk, until a process has started on that disk.
     pub rot: Option<Rot>,
-    /// Its disk is an older copy, and its process has not taken part since.
+    /// The host's disk is an older copy, and its process has not participated in Raft since.
     pub is_copy: bool,
     pub directory: IdentityDirectory,
-    /// What its next process can read.
+    /// The release that the host's next process runs.
     pub release: Release,
     running: Option<Running>,
 }
@@ -92,7 +92,7 @@ pub struct Host {
 /// The city key of every simulated city.
 pub const CITY_KEY: [u8; 32] = [7; 32];
 
-/// What a killed process loses.
+/// The state that is lost when the process is killed.
 struct Running {
     runtime: Runtime,
     wire: Wire,
@@ -107,13 +107,13 @@ enum Wire {
     Quic(Arc<Socket>),
 }
 
-/// What the process says and is told things through.
+/// The network endpoints of a process.
 struct Ends {
     transport: Arc<dyn Transport>,
     service: Arc<NodeService>,
     set_address: SetAddress,
     members: watch::Sender<Option<Arc<Members>>>,
-    /// The certificate to keep fresh, and where it is in use.
+    /// The identity whose certificate is renewed, and the mesh that uses it.
     papers: Option<(Mesh, Identity)>,
     listens: Listens,
 }
@@ -124,7 +124,7 @@ struct Seen {
     applied: watch::Receiver<u64>,
 }
 
-/// What is new about a process.
+/// A process's changes since the last check.
 pub struct News {
     pub status: Status,
     pub state: Arc<State>,
@@ -133,13 +133,13 @@ pub struct News {
 impl Host {
     pub fn new(number: usize, options: &Options, scratch: &Path, world: Arc<World>) -> Self {
         let site = options.site;
-        // Servers of a second city are counted on, so that a trace tells them apart.
+        // A second city's servers continue the numbering, so that a trace tells them apart.
         let first = usize::from(site.number) * options.nodes + 1;
         let name = Name::new(format!("n{}", first + number)).expect("a short name");
         let directory =
             IdentityDirectory::open(scratch.join(name.as_str())).expect("the scratch directory is writable");
         let key = directory.load_or_create_key().expect("a key can be made");
-        // With the city's key in place, nobody asks for it.
+        // Store the city key now, so that the host need not request it.
         directory.store_city_key(&CityKey::from_bytes(CITY_KEY)).expect("the scratch directory is writable");
         Self {
             id: key.id(),
@@ -200,21 +200,21 @@ impl Host {
         self.running.as_ref()?.process.get()
     }
 
-    /// What a client's request needs of it, if its process is there.
+    /// The handles that a client's request needs, if the host's process is running.
     pub fn asked(&self) -> Option<Asked> {
         let cluster = self.process()?.cluster.clone();
         Some(Asked { cluster, time: self.time.clone(), world: self.world.clone() })
     }
 
-    /// Why the process did not start, if it should have: on a damaged disk it must not, and says which file it is.
-    /// Power that fails meanwhile is no failure of the process either: that fault goes on by itself.
+    /// Why the process unexpectedly failed to start. Refusing a damaged disk while naming the file is
+    /// expected, and so is a failure during a power cut, which ends by itself.
     pub fn failure(&self) -> Option<&String> {
         let why = self.running.as_ref()?.failed.get()?;
         let is_right = self.disk.is_dead() || self.rot.as_ref().is_some_and(|rot| why.contains(&rot.file));
         (!is_right).then_some(why)
     }
 
-    /// What changed since the last question, if anything did.
+    /// The process's changes since the last call, if any.
     pub fn news(&mut self) -> Option<News> {
         let running = self.running.as_mut()?;
         let process = running.process.get()?;
@@ -239,7 +239,7 @@ impl Host {
             .start_paused(true)
             .build()
             .expect("a runtime without I/O can always be built");
-        // The mesh's tasks live on it.
+        // Enter the runtime, on which the mesh spawns its tasks.
         let context = runtime.enter();
         let clock = Arc::new(CityClock::new(self.time.clone()));
         let (wire, ends) = self.connect(net, &clock);
@@ -319,7 +319,7 @@ impl Host {
             if let Wire::Quic(socket) = &running.wire {
                 socket.close();
             }
-            // Its tasks are dropped where they stand, as a killed process's threads are.
+            // Drop all tasks immediately, like the threads of a killed process.
             running.runtime.shutdown_background();
         }
     }
@@ -346,8 +346,8 @@ impl Host {
         }
     }
 
-    /// Lets the host live until the city's time is `to_us`, or until the end of the instant at which it
-    /// sends something.
+    /// Runs the host until the city's time is `to_us`, or until the end of the instant at which it sends
+    /// something.
     pub fn live(&mut self, net: &SharedNet, to_us: u64) {
         let Some(running) = &self.running else { return };
         net.lock().hush();
@@ -361,12 +361,12 @@ impl Host {
                 sleep.as_mut().poll(context).map(|()| false)
             });
             let interrupted = interrupted.await;
-            // Here its clock can be read once more.
+            // Update the time inside the runtime, where its clock can still be read.
             self.time.stand(to_us, interrupted);
         });
     }
 
-    /// Runs something in the host's process, beside what runs there.
+    /// Spawns a task in the host's process.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(running) = &self.running {
             running.runtime.spawn(task);

@@ -23,10 +23,10 @@ use scp_model::{
     image::{ImageContent, ImageFormat},
 };
 
-/// A start, a build or a task takes from one to so many ticks.
+/// Maximum number of ticks for a start, a build or a task.
 const TICKS_MAX: u64 = 8;
 
-/// Of every package and build.
+/// The content of every package and build.
 pub const CONTENT: ImageContent = ImageContent {
     format: ImageFormat::Raw,
     size_bytes: 1 << 20,
@@ -35,7 +35,7 @@ pub const CONTENT: ImageContent = ImageContent {
     manifest: Digest([4; 32]),
 };
 
-/// Of all servers. They report no runtime until [`Instances::install`].
+/// The instances on all servers. Servers report no runtime until [`Instances::install`].
 #[derive(Clone, Default)]
 pub struct Instances(Arc<Mutex<Things>>);
 
@@ -46,14 +46,14 @@ struct Things {
     ever_healthy: BTreeSet<InstanceKey>,
     /// The tasks and release commands that were started, by application.
     commands: BTreeSet<(ResourceId, String)>,
-    /// The first one that was started twice.
+    /// The first command that was started twice.
     repeated: Option<String>,
 }
 
 struct Sandbox {
     order: EnsureInstance,
     run: InstanceRun,
-    /// Until it has started, ended or recovered.
+    /// Ticks until the instance has started, ended or recovered.
     ticks_left: u64,
 }
 
@@ -123,7 +123,7 @@ impl Instances {
         here.map(|(_, it)| it.fact()).chain(things.is_installed.then(support).map(Fact::AppSupport)).collect()
     }
 
-    /// Time passes on a server.
+    /// Advances a server's instances by one tick.
     pub fn tick(&self, me: NodeId) {
         let things = &mut *self.things();
         for (_, it) in things.sandboxes.iter_mut().filter(|((node, _), it)| *node == me && it.ticks_left > 0)
@@ -138,7 +138,7 @@ impl Instances {
         }
     }
 
-    /// The instance is in this state for so many ticks; 0: for ever.
+    /// Puts an instance into the state `run` for `ticks` ticks; 0 means for ever.
     pub fn disturb(&self, node: NodeId, key: InstanceKey, run: InstanceRun, ticks: u64) {
         if let Some(it) = self.things().sandboxes.get_mut(&(node, key)) {
             (it.run, it.ticks_left) = (run, ticks);
@@ -156,7 +156,7 @@ impl Instances {
         });
     }
 
-    /// What is on a server.
+    /// The instances on a server.
     pub fn on(&self, me: NodeId) -> Vec<(EnsureInstance, InstanceRun)> {
         let things = self.things();
         let here = things.sandboxes.iter().filter(|((node, _), _)| *node == me);
@@ -183,7 +183,7 @@ impl Things {
         let command = match (&order.work, label.split('.').next()) {
             (Work::Web | Work::Build(_) | Work::Stage, _) => None,
             (_, Some("release")) => Some(format!("the command of release {release}")),
-            // Its label has no number.
+            // A cron run's label has no number, so add the epoch.
             (_, Some("cron")) => Some(format!("{label} of epoch {}", key.epoch.0)),
             _ => Some(label.clone()),
         };

@@ -13,14 +13,14 @@ use scp_model::{
 
 use crate::{city::City, entropy::SplitMix};
 
-/// Of a server's reports so many of the newest may still be on their way.
+/// Number of a server's newest reports that are retained for late delivery.
 const KEPT_MAX: usize = 16;
-/// In so many runs of a thousand, of those with lasting databases.
+/// Share of runs with late reports, in thousandths of those with long-lived databases.
 const RUNS_PERMILLE: u64 = 750;
-/// One arrives in so many windows of a thousand.
+/// Chance per window, in thousandths, that a late report arrives.
 const WINDOWS_PERMILLE: u64 = 100;
 
-/// What the heads and members of one server said about who has everything.
+/// The recent sync reports of one server's heads and database members.
 #[derive(Default)]
 pub(crate) struct Said(VecDeque<Report>);
 
@@ -60,11 +60,11 @@ fn report_of(fact: &Fact) -> Option<Report> {
     matters.then(|| Report::Member(member.clone()))
 }
 
-/// Delivers them while there are faults.
+/// Delivers late reports during the fault phase.
 pub(crate) struct LateReports(SplitMix);
 
 impl LateReports {
-    /// With numbers of its own: a run without late reports stays as it is.
+    /// Decides whether a run has late reports. A separate random generator leaves other runs unchanged.
     pub(crate) fn draw(seed: u64) -> Option<Self> {
         let mut rng = SplitMix::new(seed ^ 0x1a7e);
         rng.chance(RUNS_PERMILLE).then_some(Self(rng))
@@ -80,7 +80,7 @@ impl LateReports {
         let (node, proposer) = (from.id, process.core.proposer.clone());
         to.spawn(async move {
             let command = Command::Report(ReportBatch { node, reports: vec![report] });
-            // Nobody waits for its answer any more.
+            // Ignore the result: the report's sender has stopped waiting.
             let _ = proposer.command(Actor::Node(node), command).await;
         });
     }

@@ -18,29 +18,29 @@ use crate::{
     net::SharedNet, options::Options, workload::TIGHT, world::SLOW_OP_MS_MAX,
 };
 
-/// Within this a server that is off may still be taken for one that has just spoken.
+/// How long after a server goes off it may still be declared up.
 const OFF_MS_MAX: u64 = 4_000;
-/// A start may be in progress for so long when its grant ends, in the server's own time: its confirmation
-/// is good for 3 s, and an op takes less than one, but for a slow hypervisor's.
+/// How long after its grant ends a VM may still start, in the server's own time: the confirmation is valid
+/// for 3 s, and an op takes less than 1 s unless the hypervisor is slow.
 const LATE_START_US_MAX: u64 = 5_000_000;
 const LATE_SLOW_START_US_MAX: u64 = LATE_START_US_MAX + 1_500 * SLOW_OP_MS_MAX;
-/// As the scheduler's: losses closer than this are one vanishing; more than this share of the nodes is
-/// braked, until the last of them has been silent for so long.
+/// The scheduler's brake: losses within `VANISHING_MS` count together. If they exceed `BRAKE_PERCENT` of the
+/// nodes, evacuation waits until the last lost node has been silent for `BRAKE_HOLD_MS`.
 const VANISHING_MS: u64 = 60_000;
 const BRAKE_PERCENT: usize = 30;
 const BRAKE_HOLD_MS: u64 = 15_000;
-/// After a second without an answer the leader asks the observers, and knows by now that a node may be lost.
+/// Time until the leader knows that a node may be lost. It queries the observers after a second of silence.
 const KNOWN_MS: u64 = 2_000;
 
-/// Clocks that count may be ten seconds ahead, and drift a little. One that is days ahead does not count.
+/// Maximum lead of the city's time. Valid clocks may be 10 s ahead and drift; one that is days ahead is ignored.
 const AHEAD_MS_MAX: u64 = 15_000;
 
-/// So long VMs stay where only the process is missing.
+/// How long VMs stay on a server that is up while its `scpd` is not.
 const GRACE_MS: u64 = 300_000;
-/// A server counts as there again so soon after it missed a question.
+/// How long a server may count as absent after it missed a probe.
 const MISSED_MS: u64 = 5_000;
 
-/// What has been seen so far.
+/// The observations that the invariant checks accumulate during a run.
 #[derive(Debug, Default)]
 pub struct Laws {
     clocks_are_good: bool,
@@ -57,7 +57,7 @@ pub struct Laws {
     running: BTreeSet<(NodeId, VmId, Epoch)>,
     /// From which index on the data of one project had to stay in the city's country.
     home_only_since: Option<u64>,
-    /// Everything that ever ran.
+    /// Every VM instance that ever ran.
     ran: BTreeSet<(NodeId, VmId, Epoch)>,
     apps: AppLaws,
 }
@@ -69,12 +69,12 @@ impl Laws {
         Self { clocks_are_good: options.faults.clock == 0, late_start_us_max, ..Self::default() }
     }
 
-    /// How far the newest state went that any host ever had.
+    /// The highest index that any host has applied.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Judges the newest state that any host has.
+    /// Checks the newest state that any host has.
     pub fn front(&mut self, state: &State, hosts: &[Host], net: &SharedNet) -> Result<(), Violation> {
         if state.index <= self.index {
             return Ok(());
@@ -126,7 +126,7 @@ impl Laws {
         self.grants = granted;
     }
 
-    /// VMs that got their place under a rule are where it allows them. Those that declared themselves public may be anywhere.
+    /// Checks that VMs placed under a residency rule are where it allows. VMs declared public may be anywhere.
     fn data_stays_home(&self, state: &State) -> Result<(), String> {
         let Some(since) = self.home_only_since else { return Ok(()) };
         let all = state.residency.projects.get(&TIGHT).into_iter().flat_map(|it| it.all());
@@ -161,7 +161,7 @@ impl Laws {
             *known = (node.is_up(), state.index);
             let host = hosts.iter().find(|host| host.id == node.id);
             let off_at = host.and_then(|host| Some(host.time.right(host.off_since_us?)));
-            // Not when it was committed: what a leader said may wait for a quorum.
+            // Use the event's time, not the commit's: a leader's proposal may wait for a quorum.
             let is_word = |event: &&Event| {
                 event.subject == Subject::Node(node.id) && matches!(event.kind, EventKind::NodeUp)
             };
@@ -174,7 +174,7 @@ impl Laws {
         Ok(())
     }
 
-    /// No VM has a place while a node that was up when it got it still has to remove it.
+    /// Checks that no VM is placed while a node that was up at its placement still has to remove it.
     fn nothing_is_granted_twice(&self, state: &State) -> Result<(), String> {
         for ((node, id), evicted) in evicted_vms(state) {
             let placement = state.compute.vms.get(&id).and_then(|vm| vm.placement);
@@ -206,7 +206,7 @@ impl Laws {
         Ok(())
     }
 
-    /// Only what an instance of the present grant told is believed of it.
+    /// Checks that each VM that counts as running has really run under its current placement.
     fn what_runs_has_run(&self, state: &State) -> Result<(), String> {
         let running = state.compute.vms.values().filter(|vm| vm.status.phase == VmPhase::Running);
         let grants = running.filter_map(|vm| vm.placement.map(|placement| (placement, vm)));
@@ -216,11 +216,11 @@ impl Laws {
         })
     }
 
-    /// Neither is it believed of an instance that runs on that it came to its end.
+    /// Checks that no instance that is still running counts as ended.
     fn what_ended_has_ended(&self, state: &State, hosts: &[Host]) -> Result<(), String> {
         let told = |vm: &Vm, at: Placement| match vm.status.phase {
             VmPhase::Crashed => true,
-            // It may have been placed to be stopped; or was started since that was told.
+            // The VM may have been placed as stopped, or started again since the report.
             VmPhase::Stopped => {
                 vm.status.observed_generation == vm.generation
                     && self.ran.contains(&(at.node, vm.id, at.epoch))
@@ -243,7 +243,7 @@ impl Laws {
         })
     }
 
-    /// Nothing is evacuated from many nodes that vanished at once, until it is known who is gone.
+    /// Checks that evacuation waits after many nodes vanish together, until it is known which are lost.
     fn brake_holds(&self, state: &State) -> Result<(), String> {
         if !self.clocks_are_good {
             return Ok(());
@@ -255,7 +255,7 @@ impl Laws {
         })
     }
 
-    /// Nothing is taken from a server that is there, though its process is not.
+    /// Checks that no VM is evacuated during the grace period from a server that is up without its `scpd`.
     fn grace_is_given(&self, state: &State, hosts: &[Host], net: &SharedNet) -> Result<(), String> {
         if !self.clocks_are_good {
             return Ok(());
@@ -268,11 +268,11 @@ impl Laws {
             let is_down = |other: &&Event| {
                 other.subject == Subject::Node(from) && matches!(other.kind, EventKind::NodeDown { .. })
             };
-            // Before that it may have been drained.
+            // An evacuation from before the node went down may belong to a drain.
             let went_down = state.events.iter().rev().find(is_down);
             let is_later = went_down.is_none_or(|down| down.sequence < event.sequence);
             let is_recent = is_later && event.time.since_ms(since) < GRACE_MS;
-            // One that is there no more was replaced.
+            // A host that is not in the list was replaced.
             let Some(host) = hosts.iter().find(|host| host.id == from) else { continue };
             let missed_at = net.lock().missed_us(from).map(|missed_us| host.time.right(missed_us));
             let was_missed = missed_at.is_some_and(|at| at.plus_ms(MISSED_MS) >= event.time);
@@ -283,7 +283,7 @@ impl Laws {
         Ok(())
     }
 
-    /// Judges what runs, whenever that changed.
+    /// Checks the running VMs whenever their set changes.
     pub fn starts(&mut self, running: &[(NodeId, VmId, Epoch)], hosts: &[Host]) -> Result<(), Violation> {
         let before = std::mem::replace(&mut self.running, running.iter().copied().collect());
         self.ran.extend(self.running.iter().copied());
@@ -303,7 +303,7 @@ impl Laws {
     }
 }
 
-/// Whatever one clock says.
+/// Checks that the city's time is not far ahead, even if one host's clock is.
 fn time_is_right(state: &State, hosts: &[Host]) -> Result<(), String> {
     let right = hosts.iter().map(|host| host.time.right(host.time.city_us())).max().unwrap_or_default();
     match state.time.since_ms(right) {
@@ -319,7 +319,7 @@ fn room_is_kept(state: &State) -> Result<(), String> {
             return Err(format!("more is promised on {} than it has", node.profile.name));
         }
     }
-    // Of other projects it may be lowered below what they have.
+    // Check only this project: other projects' quotas may be lowered below their usage.
     let Some(project) = state.tenancy.projects.get(&TIGHT) else { return Ok(()) };
     let (quota, used) = (project.quota, state.usage_of(TIGHT));
     let most = Resources { vcpus: quota.vcpus, memory_mib: quota.memory_mib, disk_mib: quota.disk_mib };
@@ -349,7 +349,7 @@ fn addresses_are_given_once(state: &State) -> Result<(), String> {
     Ok(())
 }
 
-/// No two nodes are to answer for a floating address, and one is for each whose ports are forwarded, as long as any is up.
+/// Checks that at most one node answers for a floating IP, and exactly one if it forwards ports and any node is up.
 fn addresses_are_answered_once(state: &State) -> Result<(), String> {
     if state.derived.resources.floating.is_empty() {
         return Ok(());
@@ -379,7 +379,7 @@ fn copies_are_there(state: &State, hosts: &[Host]) -> Result<(), String> {
         if let Some(host) = hosts.iter().find(lacks) {
             return Err(format!("{} counts as holding image {}, and never did", host.name, image.name));
         }
-        // It came with one, and no disk here forgets. Only a server that is removed by force takes an only copy along.
+        // An image starts with a holder, and these disks lose nothing. Only a forced removal may lose its only replica.
         let had_it = |host: &Host| state.nodes.contains_key(&host.id) && host.world.ever_held_image(image.id);
         if image.holders().next().is_none() && hosts.iter().any(had_it) {
             return Err(format!("image {} is given up by its last holder", image.name));
@@ -402,7 +402,7 @@ fn brake_held(state: &State, event: &Event, from: NodeId) -> Result<(), String> 
         match &node.liveness {
             Liveness::Down { since, evidence } => {
                 let at = Timestamp(since.0.saturating_sub(evidence.leader_silence_ms));
-                // Only what the leader knew when it planned.
+                // Count only the losses that the leader knew of when it planned.
                 lost.extend((at.plus_ms(KNOWN_MS) < event.time).then_some((at, node.id)));
             }
             Liveness::Up => {}

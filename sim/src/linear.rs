@@ -6,14 +6,14 @@
 
 use std::collections::HashSet;
 
-/// Configurations looked at before giving up; some seconds.
+/// Maximum number of configurations to search, which takes some seconds.
 pub const STEPS_MAX: usize = 2_000_000;
 
 /// One operation on one register, as its client saw it. Times are any clock that all clients share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     pub begun: u64,
-    /// None: no answer came. It may have taken effect at any time after, or never.
+    /// When the response came. `None`: the operation may have taken effect at any later time, or never.
     pub ended: Option<u64>,
     pub kind: Kind,
 }
@@ -21,7 +21,7 @@ pub struct Operation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
     Write(u64),
-    /// What it read; None: nothing had been written.
+    /// The value read; `None` if nothing had been written.
     Read(Option<u64>),
 }
 
@@ -30,11 +30,11 @@ pub enum Verdict {
     Linearizable,
     /// No order of the operations explains what was read.
     Violation,
-    /// Too many overlap to say.
+    /// Too many operations overlap to decide.
     Unknown,
 }
 
-/// Judges the history of one register that begins empty.
+/// Checks the history of one register that starts empty.
 pub fn check(history: &[Operation]) -> Verdict {
     // A read without an answer tells nothing.
     let mut operations: Vec<&Operation> = history
@@ -55,7 +55,7 @@ struct Search<'a> {
 #[derive(Clone)]
 struct Configuration {
     done: Vec<u64>,
-    /// All before this one are done.
+    /// All operations before this index are linearized.
     first: usize,
     value: Option<u64>,
 }
@@ -96,12 +96,12 @@ impl Search<'_> {
         Verdict::Violation
     }
 
-    /// Whether all that were answered are in the order; the rest may never have happened.
+    /// Whether all answered operations are linearized; the rest may never have happened.
     fn complete(&self, at: &Configuration) -> bool {
         (at.first..self.operations.len()).all(|index| at.has(index) || self.operations[index].ended.is_none())
     }
 
-    /// Every operation that may come next: none that is left ended before it began.
+    /// The configurations after each possible next operation: one that began before any remaining operation ended.
     fn successors(&self, at: &Configuration) -> Vec<Configuration> {
         let left = || (at.first..self.operations.len()).filter(|index| !at.has(*index));
         let earliest_end = left().filter_map(|index| self.operations[index].ended).min().unwrap_or(u64::MAX);

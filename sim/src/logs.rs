@@ -15,11 +15,11 @@ use tracing_subscriber::{
 };
 
 thread_local! {
-    /// Which host lives right now, and until when. A city lives on one thread.
+    /// The host that is running now, and until when. A city runs on one thread.
     static LIVES: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
 }
 
-/// What is said from now on is said by the host `at` (counted from 0).
+/// Attributes the following log lines to the host `at` (counted from 0).
 pub fn lives(at: usize, until_us: u64) {
     LIVES.set((at, until_us));
 }
@@ -27,7 +27,7 @@ pub fn lives(at: usize, until_us: u64) {
 /// Prints what passes the filter, and nothing without one. Called once in a process, before any city.
 pub fn listen(filter: Option<&str>) -> Result<()> {
     let Some(filter) = filter else {
-        // Left unsaid, every span would be told to the `log` crate, which drops it.
+        // Without a dispatcher, every span would be passed to the `log` crate, which drops it.
         return Ok(tracing::dispatcher::set_global_default(Dispatch::none())?);
     };
     if STATIC_MAX_LEVEL == LevelFilter::OFF {
@@ -40,7 +40,7 @@ pub fn listen(filter: Option<&str>) -> Result<()> {
     Ok(tracing::dispatcher::set_global_default(lines.finish().into())?)
 }
 
-/// Writes when it was said, and by whom.
+/// Formats a log line's time and host.
 struct Teller;
 
 impl FormatTime for Teller {

@@ -28,7 +28,7 @@ use tempfile::TempDir;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// So many of the seeded bugs the simulator has to find, in percent.
+/// Minimum percentage of the seeded bugs that the simulator must find.
 #[cfg(feature = "mutations")]
 const FOUND_PERCENT_MIN: usize = 95;
 
@@ -129,7 +129,7 @@ enum Part {
 }
 
 impl Flags {
-    /// What a run is beside its seed, as it is said to this program.
+    /// The run's command-line options other than its seed.
     fn options(&self) -> Vec<String> {
         let mut words = Vec::new();
         let mut add = |name: &str, value: Option<String>| {
@@ -194,7 +194,7 @@ enum Form {
     Json,
 }
 
-/// Fails when a promise is broken; says which.
+/// Measures the scalability curve. Fails if a target is missed, and prints which.
 fn measure_curve(plans: &[curve::Plan], form: Form) -> Result<ExitCode> {
     if let Some(small) = plans.iter().map(|plan| plan.members).find(|size| *size <= curve::VOTERS) {
         bail!("{small} members are too few: {} vote and none of those is killed", curve::VOTERS);
@@ -233,7 +233,7 @@ fn hunt(seeds: u64, json: bool) -> Result<ExitCode> {
     Ok(if found * 100 >= seeded * FOUND_PERCENT_MIN { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// A run that came to its end.
+/// The result of a completed run.
 struct Played {
     seed: u64,
     verdict: Verdict,
@@ -241,7 +241,7 @@ struct Played {
     cpu_s: f64,
 }
 
-/// Plays a seed. Nothing: it panicked.
+/// Runs a seed. Returns `None` if the run panicked.
 fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played> {
     let settings = Settings {
         seed,
@@ -256,8 +256,8 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         aloud: flags.replay,
         record,
     };
-    // Not on the city's thread: if others have three names that it would take, more randomness is asked for, and there
-    // that is the seed's.
+    // Create the directory outside the city's thread: after three name collisions more randomness is
+    // requested, which on that thread would come from the seed.
     let scratch = scratch().expect("a scratch directory can be made");
     let two_cities = flags.two_cities;
     // A thread of its own: thread-local generators begin afresh.
@@ -276,7 +276,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
     run.join().ok()
 }
 
-/// In memory, where a system has a place for that: a thousand cities a minute write keys.
+/// Creates a scratch directory, in memory if possible: a thousand cities a minute write keys.
 fn scratch() -> std::io::Result<TempDir> {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }
@@ -347,7 +347,7 @@ impl Played {
     }
 }
 
-/// What a clock says, for the measurement only: nothing in the city sees it.
+/// Reads a real clock, only for measurements: the simulated city never sees it.
 fn seconds(clock: ClockId) -> f64 {
     let now = rustix::time::clock_gettime(clock);
     now.tv_sec as f64 + now.tv_nsec as f64 / 1e9

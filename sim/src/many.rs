@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use crate::{Flags, play, seconds};
 
-/// The heap of this process and its copies lies in so many bytes: the allocator takes a gibibyte at once.
+/// Size of the address range with the heap of this process and its forks. The allocator reserves 1 GiB at once.
 const HEAP_BYTES: usize = 512 << 20;
 const LARGE_PAGE_BYTES: usize = 2 << 20;
 
@@ -64,7 +64,7 @@ pub fn run(mut seeds: Range<u64>, at_most: Option<Duration>, flags: &Flags) -> R
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// A city touches six megabytes of the heap. To be given them in small pages takes a fourteenth of the time.
+/// Requests huge pages. A city touches 6 MB of heap, and faulting that in as small pages takes 1/14 of the time.
 fn advise_large_pages() {
     let somewhere = Box::new(0_u8);
     let start = std::ptr::from_ref(&*somewhere).addr() & !(LARGE_PAGE_BYTES - 1);
@@ -72,13 +72,13 @@ fn advise_large_pages() {
     unsafe { libc::madvise(std::ptr::without_provenance_mut(start), HEAP_BYTES, libc::MADV_HUGEPAGE) };
 }
 
-/// Begins to play a seed in a copy of this process, which leaves its verdict in the file.
+/// Starts a seed in a forked process, which writes its verdict to the returned file.
 fn start(seed: u64, flags: &Flags) -> Result<(Pid, File)> {
     let mut told = File::from(memfd_create("verdict", MemfdFlags::CLOEXEC).context("no file for a verdict")?);
     // SAFETY: this process has one thread, so that the copy finds no lock taken by another.
     let player = unsafe { libc::fork() };
     if player == 0 {
-        // The parent misses what is not written.
+        // The parent notices a missing verdict.
         let written = play(seed, flags, None).map(|played| write!(told, "{}", played.to_json()));
         // SAFETY: nothing here has to be done at the end, and what the parent has to do is not the copy's.
         unsafe { libc::_exit(i32::from(!matches!(written, Some(Ok(()))))) }
@@ -92,17 +92,17 @@ fn start(seed: u64, flags: &Flags) -> Result<(Pid, File)> {
 struct Tally {
     passed: u64,
     failed: Vec<u64>,
-    /// Of all cities together.
+    /// Total virtual time of all cities.
     virtual_ms: u64,
 }
 
 impl Tally {
-    /// Takes in what became of a seed, and prints it.
+    /// Reads, counts and prints a seed's verdict.
     fn note(&mut self, seed: u64, mut told: File) -> Result<()> {
         let mut text = String::new();
         told.rewind()?;
         told.read_to_string(&mut text)?;
-        // A run that broke off left nothing.
+        // An aborted run leaves an empty file.
         let verdict: Value = serde_json::from_str(&text).unwrap_or_default();
         if verdict["ok"] == true {
             self.passed += 1;

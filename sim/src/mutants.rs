@@ -9,20 +9,20 @@ use std::{
 use anyhow::{Context, Result};
 use scp_mutant::Mutation;
 
-/// A run takes less than a second; one that takes this long has hung, which is found, too.
+/// Time limit of a run, which normally takes under a second. A hang also counts as finding the bug.
 const SECONDS_MAX: &str = "60";
 
-/// These show only where servers have addresses.
+/// Mutations that show only where servers have addresses.
 const NEED_ADDRESSES: [&str; 1] = ["second-server-takes-part"];
 
 /// Bugs in these files show only between two cities.
 const BETWEEN_CITIES: [&str; 2] = ["api/server/src/cities.rs", "node/src/federation/cities.rs"];
 
-/// Bugs in these show when a server fails under a database or a volume.
+/// Bugs in these files show when a server fails under a database or a volume.
 const NEED_POWER_CUTS: [&str; 2] =
     ["control/state/src/apply/database.rs", "control/state/src/apply/volume.rs"];
 
-/// Bugs in these show when a process hangs or a database member is damaged.
+/// Bugs in these files show when a process hangs or a database member is damaged.
 const NEED_DATA_FAULTS: [&str; 4] = [
     "drivers/host/src/watchdog.rs",
     "drivers/database/src/silence.rs",
@@ -30,7 +30,7 @@ const NEED_DATA_FAULTS: [&str; 4] = [
     "control/scheduler/src/databases.rs",
 ];
 
-/// What is played to find a bug, as the command line says it.
+/// The command-line flags of the mode that can find a mutation.
 fn stage(mutation: Mutation) -> &'static [&'static str] {
     match () {
         () if NEED_ADDRESSES.contains(&mutation.name) => &["--transport", "quic"],
@@ -46,7 +46,7 @@ fn stage(mutation: Mutation) -> &'static [&'static str] {
 pub struct Outcome {
     pub mutation: Mutation,
     pub seeds_tried: u64,
-    /// At which seed, and how.
+    /// The seed that found the bug, and the violation.
     pub found: Option<(u64, String)>,
 }
 
@@ -92,7 +92,7 @@ fn hunt(program: &std::path::Path, mutation: Mutation, seeds: &[u64]) -> Outcome
     Outcome { mutation, seeds_tried, found: None }
 }
 
-/// One run; what it found.
+/// Runs one seed, and returns its violation, if any.
 fn run(program: &std::path::Path, seed: u64, flags: &[&str]) -> Result<Option<String>> {
     let mut command = Command::new("timeout");
     command.arg(SECONDS_MAX).arg(program).args(["--seed", &seed.to_string(), "--json"]).args(flags);
@@ -123,7 +123,7 @@ fn how(outcome: &Outcome) -> String {
     }
 }
 
-/// One line of a table: ids and lists of operations are for the one who repeats the run.
+/// Shortens a violation to one table line. Repeating the run shows its ids and lists of operations.
 fn short(how: &str) -> String {
     let how = how.split([';', '{', '[']).next().unwrap_or(how).trim().replace('|', "/");
     match how.char_indices().nth(110) {

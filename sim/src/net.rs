@@ -26,16 +26,16 @@ use crate::{
     trace::Trace,
 };
 
-/// One way from one host to another.
+/// A unidirectional link between two hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     pub delay_us: u64,
-    /// Up to so much more, evenly.
+    /// Maximum extra delay, uniformly distributed.
     pub jitter_us: u64,
     pub loss_permille: u64,
 }
 
-/// Something on its way.
+/// A packet in flight.
 #[derive(Debug, Clone)]
 pub struct Packet {
     pub from: NodeId,
@@ -51,33 +51,33 @@ pub enum PacketKind {
     Datagram(Datagram),
 }
 
-/// All links, and what is in progress on them.
+/// All links, and the packets in flight on them.
 pub struct Net {
     rng: SplitMix,
     default: Link,
     links: BTreeMap<(NodeId, NodeId), Link>,
     cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Cut off from all others, whatever else is cut and healed.
+    /// Hosts that are isolated from all others, regardless of other cuts and their healing.
     apart: BTreeSet<NodeId>,
-    /// Servers without a running kernel, and until when: those without power, and those that stand still.
+    /// Servers whose kernel is powered off or paused, and until when.
     kernels_off: BTreeMap<NodeId, u64>,
-    /// When a server last did not answer who asked whether it is there.
+    /// When each server last missed a liveness probe.
     missed_us: BTreeMap<NodeId, u64>,
-    /// What is in progress to each host, by time of arrival, then by number.
+    /// Packets in flight to each host, by time of arrival, then by number.
     ways: BTreeMap<NodeId, BTreeMap<(u64, u64), Packet>>,
     next: u64,
-    /// The host that lives now has sent something since [`Net::hush`].
+    /// The currently running host has sent a packet since [`Net::hush`].
     spoke: bool,
     listener: Option<Waker>,
-    /// Where datagrams to an address go.
+    /// The host that owns each address.
     pub homes: BTreeMap<SocketAddr, NodeId>,
     pub path: Path,
-    /// What lies between two cities, where there are two.
+    /// The network between the cities, in runs with two.
     pub border: Option<Border>,
     pub trace: Trace,
 }
 
-/// The network as everyone shares it. One thread simulates: the lock is never waited for.
+/// A shared handle to the network. The simulation has one thread, so the lock is never contended.
 #[derive(Clone)]
 pub struct SharedNet(Arc<Mutex<Net>>);
 
@@ -128,12 +128,12 @@ impl Net {
         self.links.insert((from, to), link);
     }
 
-    /// Nothing passes from `from` to `to` any more; the other way is not touched.
+    /// Cuts the link from `from` to `to`; the opposite direction is not affected.
     pub fn cut(&mut self, from: NodeId, to: NodeId) {
         self.cuts.insert((from, to));
     }
 
-    /// Nothing reaches it or comes from it until it rejoins.
+    /// Isolates a node in both directions until it rejoins.
     pub fn set_apart(&mut self, node: NodeId) {
         self.apart.insert(node);
     }
@@ -142,7 +142,7 @@ impl Net {
         self.apart.remove(&node);
     }
 
-    /// Every link as at the beginning.
+    /// Resets all links to their initial state.
     pub fn heal(&mut self) {
         self.cuts.clear();
         self.links.clear();
@@ -152,7 +152,7 @@ impl Net {
         self.cuts.contains(&(from, to)) || self.apart.contains(&from) || self.apart.contains(&to)
     }
 
-    /// Its kernel answers nothing until then.
+    /// Makes a server's kernel unresponsive until `until_us`.
     pub fn set_kernel_off(&mut self, node: NodeId, until_us: u64) {
         self.kernels_off.insert(node, until_us);
     }
@@ -161,7 +161,7 @@ impl Net {
         self.kernels_off.remove(&node);
     }
 
-    /// Whether a server's kernel answers another's question, whatever its process does.
+    /// Whether a server's kernel answers another server's probe, regardless of its process.
     pub fn kernel_answers(&mut self, now_us: u64, from: NodeId, to: NodeId) -> bool {
         let is_off = self.kernels_off.get(&to).is_some_and(|until_us| now_us < *until_us);
         let answers = !is_off && !self.is_cut(from, to) && !self.is_cut(to, from);
@@ -171,17 +171,17 @@ impl Net {
         answers
     }
 
-    /// When a server last did not answer such a question.
+    /// When a server's kernel last missed a probe.
     pub fn missed_us(&self, node: NodeId) -> Option<u64> {
         self.missed_us.get(&node).copied()
     }
 
-    /// Another host begins to live.
+    /// Clears the `spoke` flag before the next host runs.
     pub fn hush(&mut self) {
         self.spoke = false;
     }
 
-    /// Puts a packet on its way, or loses it.
+    /// Sends a packet, which may be lost.
     fn send(&mut self, now_us: u64, packet: Packet) {
         let way = (packet.from, packet.to);
         let (link, is_stopped) =
@@ -209,7 +209,7 @@ impl Net {
         }
     }
 
-    /// Puts a datagram on its way, perhaps twice.
+    /// Sends a datagram, which may be duplicated.
     pub fn send_datagram(&mut self, now_us: u64, from: NodeId, to: SocketAddr, datagram: Datagram) {
         let Some(&to) = self.homes.get(&to) else { return };
         if datagram.bytes.len() > self.path.payload_bytes_max {
@@ -227,20 +227,20 @@ impl Net {
         self.ways.get(&to)?.first_key_value().map(|((due_us, _), _)| *due_us)
     }
 
-    /// A host that stands still takes in so many packets; what arrives by then beyond them is lost.
+    /// Overflows a paused host's buffer: of the packets due by `by_us`, all but the first `most` are dropped.
     pub fn overflow(&mut self, to: NodeId, by_us: u64, most: usize) {
         let Some(way) = self.ways.get_mut(&to) else { return };
         let lost: Vec<_> = way.keys().take_while(|key| key.0 <= by_us).skip(most).copied().collect();
         lost.iter().for_each(|key| drop(way.remove(key)));
     }
 
-    /// What has arrived at a host by then, in order.
+    /// Takes the packets that have reached a host by `by_us`, in order.
     pub fn arrived(&mut self, to: NodeId, by_us: u64) -> Vec<Packet> {
         let Some(way) = self.ways.get_mut(&to) else { return Vec::new() };
         let mut arrived = Vec::new();
         while let Some(first) = way.first_entry().filter(|first| first.key().0 <= by_us) {
             let packet = first.remove();
-            // A cut also stops what is in progress, as a pulled cable does.
+            // A cut also drops packets in flight, as a pulled cable does.
             let apart = self.apart.contains(&packet.from) || self.apart.contains(&packet.to);
             if !apart && !self.cuts.contains(&(packet.from, packet.to)) {
                 arrived.push(packet);
@@ -250,8 +250,7 @@ impl Net {
     }
 }
 
-/// A host's end of the network. A new one is made whenever the host starts: what was in progress for the
-/// one before finds nobody waiting.
+/// A host's transport. It is recreated at each start, so responses to the previous process are dropped.
 pub struct SimTransport {
     me: NodeId,
     net: SharedNet,
@@ -265,7 +264,7 @@ struct Waiting {
     inboxes: BTreeMap<Lane, mpsc::Sender<(NodeId, Bytes)>>,
 }
 
-/// As in the real mesh: what does not fit is dropped.
+/// Capacity of an inbox. As in the real mesh, excess messages are dropped.
 const INBOX_MAX: usize = scp_mesh::lane::INBOX_MAX;
 
 impl SimTransport {
@@ -286,14 +285,14 @@ impl SimTransport {
         self.put(to, PacketKind::Reply { number, answer });
     }
 
-    /// Takes an answer in.
+    /// Delivers a response to the waiting caller.
     pub fn answered(&self, number: u64, answer: Result<Bytes, Refusal>) {
         if let Some(waiter) = self.waiting().replies.remove(&number) {
             let _ = waiter.send(answer);
         }
     }
 
-    /// Takes a one-way message in.
+    /// Delivers a one-way message to its inbox.
     pub fn arrived(&self, from: NodeId, lane: Lane, bytes: Bytes) {
         if let Some(inbox) = self.waiting().inboxes.get(&lane) {
             let _ = inbox.try_send((from, bytes));

@@ -4,14 +4,14 @@ use scp_model::{CityId, Resources, tenancy::Quota};
 
 use crate::{entropy::SplitMix, host::Sizes, net::Link, workload::AMPLE};
 
-/// Which city it is.
+/// The identity of a simulated city.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Site {
-    /// From 0 on. Its id and its addresses follow from it.
+    /// The city's number, from 0, which determines its id and addresses.
     pub number: u8,
     pub name: &'static str,
     pub country: &'static str,
-    /// Its servers serve their API, to their own people and to another city.
+    /// The city's servers serve the API, to their own users and to another city.
     pub has_partner: bool,
 }
 
@@ -28,7 +28,7 @@ impl Site {
 pub struct Options {
     pub site: Site,
     pub nodes: usize,
-    /// Those that are there before the faults begin.
+    /// Number of databases created before the faults start.
     pub databases: u64,
     /// Disks and nodes are slow, beside the faults.
     pub is_slow: bool,
@@ -36,23 +36,23 @@ pub struct Options {
     pub link: Link,
     /// How long there are faults, in virtual time; then all is healed.
     pub safety_ms: u64,
-    /// By when, after the healing, all that was asked for has to be so.
+    /// Time limit for reaching the desired state after the healing.
     pub liveness_ms: u64,
     /// Mean time between faults.
     pub fault_every_ms: u64,
     /// Mean time between requests of one client.
     pub think_ms: u64,
     pub clients: usize,
-    /// A client waits so long for one node before it asks another.
+    /// How long a client waits for one node before it tries another.
     pub patience_ms: u64,
     pub sizes: Sizes,
-    /// What each server has for guests: little, so that it is soon full, or enough to take another's.
+    /// Each server's capacity for guests: either soon exhausted, or enough for another server's guests too.
     pub capacity: Resources,
-    /// Packets that a host which stands still takes in; the rest is lost.
+    /// Number of packets that a paused host buffers; the rest are lost.
     pub buffer_packets: usize,
-    /// After everything was answered, the whole city loses power once more, and all that was not synced.
+    /// After all requests are answered, the whole city loses power once more, and with it all unsynced data.
     pub ends_dark: bool,
-    /// Of the project that may have little.
+    /// The quota of the project with tight limits.
     pub tight: Quota,
     pub faults: Faults,
 }
@@ -66,7 +66,7 @@ pub struct Faults {
     pub power: u64,
     pub pause: u64,
     pub partition: u64,
-    /// One link, one way.
+    /// One link is cut in one direction.
     pub cut: u64,
     pub slow_link: u64,
     pub lossy_link: u64,
@@ -74,30 +74,30 @@ pub struct Faults {
     pub disk_full: u64,
     pub disk_stall: u64,
     pub driver: u64,
-    /// A guest ends by itself, in order or not.
+    /// A guest shuts down or crashes by itself.
     pub guest: u64,
     pub power_all: u64,
     /// One host is cut off from all others, and its guests end meanwhile.
     pub isolate: u64,
-    /// A part of the city goes at once, for long; most of it stays. Then the leader may go, too.
+    /// A minority of the hosts disappears together for a long time. The leader may then be killed too.
     pub vanish: u64,
-    /// A bit turns round on the disk of a host that is off.
+    /// A bit flips on the disk of a host that is off.
     pub rot: u64,
-    /// What the hypervisor does takes long.
+    /// The hypervisor's ops are slow.
     pub slow_driver: u64,
-    /// A host's disk is put back to what it was a while ago.
+    /// A host's disk is restored from an earlier backup.
     pub put_back: u64,
-    /// The process ends in order and is started again, as for an update.
+    /// The process restarts gracefully, as for an update.
     pub restart: u64,
     /// The clock of one host is days off, until somebody puts it right.
     pub wrong_clock: u64,
 }
 
-/// For what is drawn aside. With this one, seeds that failed once (sim/tests/) stand for the same city as then.
+/// Salt of the secondary random generator. With this value, the regression seeds (sim/tests/) keep their cities.
 const ASIDE: u64 = 82_295;
 
 impl Options {
-    /// Clients make few databases, and most are gone before a server fails under them. These stay, and servers often do.
+    /// Adds long-lived databases and frequent server failures. The clients' few databases seldom live to see a failure.
     pub fn add_databases(&mut self) {
         self.databases = 4;
         self.capacity = Resources { vcpus: 32, memory_mib: 16 << 10, disk_mib: 64 << 10 };
@@ -113,13 +113,13 @@ impl Options {
         self.faults.power += 1;
     }
 
-    /// Draws a city from a seed. Not every run has every kind of fault: what only ever happens together
-    /// hides what happens alone.
+    /// Draws a city from a seed. Not every run has every kind of fault, because faults that always occur
+    /// together hide their individual effects.
     pub fn draw(rng: &mut SplitMix) -> Self {
         let mut aside = SplitMix::new(rng.clone().draw() ^ ASIDE);
         let nodes = *rng.pick(&[3, 3, 3, 4, 5, 6, 6, 7]);
         let weight = |rng: &mut SplitMix, most| if rng.chance(500) { rng.between(1, most) } else { 0 };
-        // Apart, so that the others are drawn as before.
+        // Use a separate random generator, so that the seed's other draws do not change.
         let mut disks = aside.clone().fork();
         Self {
             site: Site::ALONE,

@@ -55,7 +55,7 @@ pub enum Tier {
 }
 
 impl Tier {
-    /// As the command line has it.
+    /// The tier's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -64,17 +64,17 @@ impl Tier {
     }
 }
 
-/// Datagrams wait for their reader in so many bytes, as in Linux's default receive buffer; what does not
-/// fit is lost. A host that stands still loses most of what is sent to it.
+/// Size of a socket's receive buffer, as by default in Linux. Excess datagrams are dropped, so a paused host
+/// loses most of its traffic.
 const QUEUE_BYTES_MAX: usize = 212_992;
 
-/// As many datagrams leave in one call as the kernel's segmentation offload takes from quinn.
+/// Maximum datagrams per send call, as with quinn and the kernel's segmentation offload.
 const SEGMENTS_MAX: usize = 10;
 
 /// An Ethernet frame's 1,500 bytes without the headers of IP and UDP.
 const PAYLOAD_BYTES_ETHERNET: usize = 1_472;
 
-/// What paths do to datagrams, beyond what links do to everything.
+/// Path properties that apply only to datagrams, in addition to those of the links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Path {
     pub duplicate_permille: u64,
@@ -92,18 +92,18 @@ impl Path {
     pub fn draw(rng: &mut SplitMix) -> Self {
         Self {
             duplicate_permille: *rng.pick(&[0, 0, 5, 50]),
-            // Jumbo frames, as Ethernet has it, within a tunnel, little more than the 1,200 that QUIC demands.
+            // The sizes of jumbo frames, plain Ethernet, a tunnel, and just above QUIC's minimum of 1,200.
             payload_bytes_max: *rng.pick(&[8_972, PAYLOAD_BYTES_ETHERNET, 1_422, 1_252]),
         }
     }
 }
 
-/// Certificates of the foundation are due for renewal so long after they were issued.
+/// Age at which the initial certificates are due for renewal.
 const DUE_MS: u64 = (NODE_VALIDITY_MS - BACKDATE_MS) / 2;
-/// When that is drawn to fall into a run, it is so long after the foundation.
+/// Range of the random offsets that spread certificate renewals over a run.
 const DUE_WITHIN_MS: u64 = 30_000;
 
-/// The city's authority, for the foundation, and how old its certificates get before the troubles begin.
+/// The CA that issues the initial certificates, and their age when the faults start.
 pub struct Papers {
     authority: Authority,
     age_ms: u64,
@@ -111,8 +111,8 @@ pub struct Papers {
 }
 
 impl Papers {
-    /// Makes hosts that were not started yet ones with a mesh: with addresses, and with papers in their
-    /// directories. Only the first has the city key; voters ask for it.
+    /// Gives hosts their mesh addresses and certificates before their first start. Only the first host gets
+    /// the city key; voters request it.
     pub fn hand_out(seed: u64, hosts: &mut [Host], net: &SharedNet) -> Self {
         // A generator of its own: in both tiers a seed stands for the same city, work and faults.
         let mut rng = SplitMix::new(!seed);
@@ -150,7 +150,7 @@ impl Papers {
         self.authority.seal(&CityKey::from_bytes(CITY_KEY)).expect("a key can be sealed")
     }
 
-    /// The city was founded some quiet days ago: its certificates are new, due, or have run out. Says so.
+    /// Skips idle days, so that the certificates are new, due or expired. Returns a description.
     pub fn age(&self, hosts: &[Host]) -> String {
         for host in hosts {
             host.time.age_ms.store(self.age_ms, Ordering::Relaxed);
@@ -204,12 +204,12 @@ impl Socket {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A killed process says nothing more, whatever its parts want to say while they are dropped.
+    /// Closes the socket, so that a killed process sends nothing while its parts are dropped.
     pub fn close(&self) {
         self.inner().closed = true;
     }
 
-    /// Takes a datagram in.
+    /// Queues a received datagram.
     pub fn arrived(&self, datagram: Datagram) {
         let mut inner = self.inner();
         if inner.waiting_bytes + datagram.bytes.len() > QUEUE_BYTES_MAX {
@@ -259,7 +259,7 @@ impl AsyncUdpSocket for Socket {
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let Some(Datagram { source, ecn, bytes }) = inner.waiting.pop_front() else { break };
             inner.waiting_bytes -= bytes.len();
-            // Beyond the buffer it is cut, as by the kernel.
+            // Truncate the datagram to the buffer, as the kernel does.
             let len = bytes.len().min(buffer.len());
             buffer[..len].copy_from_slice(&bytes[..len]);
             *meta = RecvMeta { addr: source, len, stride: len, ecn, dst_ip: Some(self.address.ip()) };
@@ -285,7 +285,7 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// What leaves a host is never held up there.
+/// A poller for a socket on which sending never blocks.
 #[derive(Debug)]
 struct AlwaysWritable;
 
@@ -323,7 +323,7 @@ mod tests {
             .expect("it is sent");
     }
 
-    /// Hands over what is in progress.
+    /// Delivers the datagrams in flight to a socket.
     fn deliver(net: &SharedNet, to: &Socket) {
         let arrived = net.lock().arrived(to.me, u64::MAX);
         for packet in arrived {
@@ -332,7 +332,7 @@ mod tests {
         }
     }
 
-    /// What one call reads.
+    /// The datagrams that one receive call returns.
     fn receive(at: &Socket) -> Vec<(SocketAddr, Vec<u8>)> {
         let mut bytes = [[0; 2048]; 4];
         let mut metas = [RecvMeta::default(); 4];

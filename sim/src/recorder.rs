@@ -18,10 +18,10 @@ use crate::{
     workload::{self, Task},
 };
 
-/// An applied index is written down this often: ten times what a page can show.
+/// Interval at which applied indexes are recorded: ten times the resolution of the HTML page.
 const APPLIED_EVERY_US: u64 = 5 * WINDOW_US;
 
-/// Outlives the city, so that a run that panics can be read too.
+/// The run's record. It outlives the city, so that a run that panics can be read too.
 #[derive(Debug, Clone, Default)]
 pub struct SharedRecord(Arc<Mutex<Record>>);
 
@@ -31,7 +31,7 @@ impl SharedRecord {
     }
 }
 
-/// What was seen last, so that only what changed is written down.
+/// Remembers the last observations, so that only changes are recorded.
 #[derive(Debug)]
 pub struct Recorder {
     record: SharedRecord,
@@ -70,7 +70,7 @@ impl Recorder {
         self.record.lock().push(at_us, what);
     }
 
-    /// A line of the trace; `who` is a node's name, or something that is none.
+    /// Records a line of the trace. `who` names a node, or another source such as the network.
     pub fn line(&self, at_us: u64, who: &str, text: &str) {
         let mut record = self.record.lock();
         let node = record.nodes.iter().position(|name| name == who);
@@ -81,12 +81,12 @@ impl Recorder {
         self.push(at_us, what);
     }
 
-    /// The process of that host starts over: what it was, it is no longer.
+    /// Forgets the last status of a host whose process was killed.
     pub fn killed(&mut self, at: usize) {
         self.standings.remove(&at);
     }
 
-    /// What is new about a process.
+    /// Records the latest changes of a host's process.
     pub fn process(&mut self, at_us: u64, at: usize, news: &News) {
         self.stand(at_us, at, &news.status);
         let due_us = self.applied.get(&at).map_or(0, |last_us| last_us + APPLIED_EVERY_US);
@@ -111,7 +111,7 @@ impl Recorder {
         }
     }
 
-    /// What the newest state of the city says that no older one did.
+    /// Records the changes in the city's newest state.
     fn front(&mut self, at_us: u64, state: &State) {
         if state.index <= self.index {
             return;
@@ -152,7 +152,7 @@ impl Recorder {
         }
     }
 
-    /// What runs, whenever that changed.
+    /// Records the running VMs whenever their set changes.
     pub fn running(&mut self, at_us: u64, running: &[(NodeId, VmId, Epoch)]) {
         let before = std::mem::replace(&mut self.running, running.iter().copied().collect());
         for (id, vm, epoch) in before.difference(&self.running) {
@@ -167,7 +167,7 @@ impl Recorder {
         }
     }
 
-    /// One asking of one node, when it is over.
+    /// Records a finished attempt of a request at one node.
     pub fn asked(&mut self, task: &Task, asking: Asking) {
         let Asking { node, begun_us, ended_us, outcome } = asking;
         let operation = Operation {
@@ -190,9 +190,9 @@ impl Recorder {
     }
 }
 
-/// What the city tells its recorder, if it has one.
+/// Passes the city's events to its recorder, if it has one.
 impl City {
-    /// The digest takes the line; people see the phase.
+    /// Starts a phase: `line` goes to the digest, and `text` to the report.
     pub fn begin_phase(&self, line: impl Into<String>, text: &str) {
         let trace = &mut self.net.lock().trace;
         trace.digest_line(self.now_us() / 1000, "city", line);
@@ -224,12 +224,12 @@ impl City {
     }
 }
 
-/// How asking a node went.
+/// One attempt of a request at one node.
 #[derive(Debug, Clone, Copy)]
 pub struct Asking {
     pub node: Option<usize>,
     pub begun_us: u64,
-    /// None: it never answered.
+    /// When the node responded; `None` if it never did.
     pub ended_us: Option<u64>,
     pub outcome: Outcome,
 }
@@ -241,7 +241,7 @@ fn described(task: &Task) -> String {
             format!("write {} = {}", register(set.project), set.quota.vms.unwrap_or_default())
         }
         workload::What::Write(command) => {
-            // The variant's name is what it does; what it holds is long.
+            // Use only the variant's name: its fields are too long.
             let text = format!("{command:?}");
             text.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_string()
         }
@@ -264,15 +264,15 @@ fn sentence(kind: &EventKind) -> Option<String> {
         EventKind::NodeDrainStarted => Some("is drained".into()),
         EventKind::NodeSchedulableSet { schedulable: false } => Some("takes no more VMs".into()),
         EventKind::NodeSchedulableSet { schedulable: true } => Some("takes VMs again".into()),
-        // Of all others only the count is of interest, and requests have it.
+        // Of other events only the count matters, which the requests already show.
         _ => None,
     }
 }
 
-/// In words, without what is the same in every run.
+/// Describes the options that differ between runs.
 fn told(options: &Options) -> String {
     let Options { nodes, zones, link, fault_every_ms, think_ms, clients, sizes, faults, .. } = options;
-    // The fields' own names, in the words of options.rs; what has no weight is left out.
+    // Use the field names of options.rs, and omit faults with a weight of zero.
     let weights = format!("{faults:?}").replace("Faults { ", "").replace(" }", "");
     let weights: Vec<_> = weights.split(", ").filter(|weight| !weight.ends_with(" 0")).collect();
     let Sizes { segment_bytes, snapshot_log_bytes, keep_log_bytes, chunk_bytes } = sizes;

@@ -5,12 +5,12 @@ use scp_raft::{disk::Disk, sim::MemDisk};
 
 use crate::entropy::SplitMix;
 
-/// Damage that is there.
+/// A flipped bit on a disk.
 #[derive(Debug)]
 pub struct Rot {
     pub file: String,
     at: (u64, u8),
-    /// The byte with it.
+    /// The value of the damaged byte.
     byte: u8,
 }
 
@@ -29,7 +29,7 @@ impl Rot {
         Some(Self { file: file.clone(), at, byte: disk.bytes(file)[at.0 as usize] })
     }
 
-    /// Turns the bit back, unless a power cut took away what it was in.
+    /// Flips the bit back, unless a power cut has discarded the damaged data.
     pub fn mend(self, disk: &MemDisk) {
         let is_there = disk.list().is_ok_and(|names| names.contains(&self.file));
         if is_there && disk.bytes(&self.file).get(self.at.0 as usize) == Some(&self.byte) {

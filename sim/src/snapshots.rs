@@ -12,7 +12,7 @@ use scp_state::State;
 
 use crate::workload::name;
 
-/// The commands of one such round. The volumes are filled in by [`complete`].
+/// The commands of one round of snapshot and reverts. The volumes are filled in by [`complete`].
 pub fn round(vm: VmId, image: ImageId, number: u64) -> VecDeque<Command> {
     let snapshot = name(&format!("snapshot-{number}"));
     let source = SourceVolume { id: ResourceId::default(), name: name("root"), is_root: true };

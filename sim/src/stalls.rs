@@ -22,9 +22,9 @@ use tokio::{sync::mpsc, time::sleep};
 
 use crate::volumes::Volumes;
 
-/// The manual's promise.
+/// Time limit for replacing a hung process, as the manual promises.
 pub const REPLACED_WITHIN_MS: u64 = 15_000;
-/// A driver waits so long for a process that an op needs.
+/// How long a driver waits for a process that an op needs.
 const OP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The CPU time that a process had used before it stalled.
@@ -36,7 +36,7 @@ pub enum Process {
     Head(ResourceId),
     StorageDaemon(ResourceId),
     DatabaseProxy,
-    /// Of a primary.
+    /// The engine of a database's primary.
     Engine(ResourceId),
 }
 
@@ -55,7 +55,7 @@ impl fmt::Display for Process {
 /// Why a process does not answer. Times are the city's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// As by SIGSTOP or a deadlock.
+    /// The process is stopped, as by SIGSTOP or a deadlock.
     Stopped,
     Computes {
         until_us: u64,
@@ -111,7 +111,7 @@ impl Stalls {
         self.things().stalls.insert((node, process), Stall { cause, watched_us: 0 });
     }
 
-    /// The process continues, or is gone.
+    /// Ends a stall, because the process has resumed or exited.
     pub fn end(&self, node: NodeId, process: Process) {
         self.things().stalls.remove(&(node, process));
     }

@@ -48,7 +48,7 @@ pub fn write_report(record: Option<SharedRecord>, flags: &Flags, verdict: Option
     Ok(())
 }
 
-/// The command that plays the run again.
+/// The command that repeats the run.
 fn again(flags: &Flags, more: &str) -> String {
     let mut words = vec!["cargo run --profile sim -p scp-sim".to_string()];
     #[cfg(feature = "mutations")]

@@ -17,7 +17,7 @@ pub struct Trace {
     lines: std::collections::VecDeque<Line>,
     /// Print lines as they come.
     pub aloud: bool,
-    /// Only where somebody wants to see the run.
+    /// Set only if a readable record of the run was requested.
     pub recorder: Option<Recorder>,
 }
 
@@ -55,7 +55,7 @@ impl Trace {
         self.mix(text.len() as u64);
     }
 
-    /// An event of the machinery: a message.
+    /// Adds a low-level event, such as a message, to the digest.
     pub fn event(&mut self, at: u64, kind: u64, numbers: [u64; 2]) {
         self.events += 1;
         self.mix(at);
@@ -63,7 +63,7 @@ impl Trace {
         numbers.into_iter().for_each(|number| self.mix(number));
     }
 
-    /// An event that a person wants to read.
+    /// Adds a readable line to the trace and to the recorder.
     pub fn line(&mut self, at_ms: u64, who: impl Into<String>, what: impl Into<String>) {
         let line = Line { at_ms, who: who.into(), what: what.into() };
         if let Some(recorder) = &self.recorder {
@@ -72,7 +72,7 @@ impl Trace {
         self.mixed(line);
     }
 
-    /// The same for what means more than its words.
+    /// Adds a readable line to the trace only, for events that the recorder gets in structured form.
     pub fn digest_line(&mut self, at_ms: u64, who: impl Into<String>, what: impl Into<String>) {
         self.mixed(Line { at_ms, who: who.into(), what: what.into() });
     }
@@ -82,7 +82,7 @@ impl Trace {
         self.digest_line(at_ms, who, what);
     }
 
-    /// Only for the eyes: the digest knows nothing of it.
+    /// Passes an event to the recorder, without affecting the digest.
     pub fn record(&mut self, at_us: u64, what: impl FnOnce() -> What) {
         if let Some(recorder) = &mut self.recorder {
             recorder.what(at_us, what());

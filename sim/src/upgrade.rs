@@ -9,17 +9,17 @@ use scp_raft::sim::Loss;
 
 use crate::{checks::Violation, city::City, entropy::SplitMix, host::Host};
 
-/// Of a thousand cities so many begin in the release before.
+/// Share of cities, in thousandths, that start on an earlier release.
 const OLD_PERMILLE: u64 = 300;
-/// For what is drawn here, so that cities without an upgrade are as if there were none.
+/// Salt of this module's random generator, which leaves runs without an upgrade unchanged.
 const ASIDE: u64 = 18_050;
 
-/// Servers of the first level skip a release.
+/// The earlier releases. Servers that start at the first format level skip a release.
 const OLD: [Release; 2] =
     [Release { known: Level::FIRST, level_of }, Release { known: Level(Level::KNOWN.0 - 1), level_of }];
 const NEW: Release = Release { known: Level::KNOWN, level_of };
 
-/// As if these commands had come with the newer release.
+/// A command's format level, pretending that some commands came with the newer release.
 fn level_of(command: &Command) -> Level {
     match command {
         Command::RebootVm(_) => Level::KNOWN,
@@ -37,7 +37,7 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Whether there is one in the city of this seed. If so, its servers start in the release before.
+    /// Decides whether this seed has an upgrade. If so, its servers start on an earlier release.
     pub fn draw(seed: u64, hosts: &mut [Host], lasts_ms: u64) -> Option<Self> {
         let mut rng = SplitMix::new(seed ^ ASIDE);
         if !rng.chance(OLD_PERMILLE) {
@@ -59,7 +59,7 @@ impl Upgrade {
         }
         let Some(&at) = self.old.last().filter(|_| city.now_us() >= self.next_us) else { return };
         let host = &city.hosts[at];
-        // Nobody works on a server that is just failing.
+        // Do not upgrade a server while its disk is failing.
         if host.disk.is_dead() || host.rot.is_some() {
             return;
         }
@@ -68,13 +68,13 @@ impl Upgrade {
         upgrade(city, at);
     }
 
-    /// Upgrades all that are left.
+    /// Upgrades all remaining servers.
     pub fn finish(&mut self, city: &mut City) {
         self.old.drain(..).for_each(|at| upgrade(city, at));
     }
 }
 
-/// A process that runs is ended for it; else the next one is of the newer release.
+/// Installs the newer release on a host, and restarts its process if that is running.
 fn upgrade(city: &mut City, at: usize) {
     city.say(&city.hosts[at].name.to_string(), "is upgraded");
     if let Some(state) = city.hosts[at].process().map(|process| process.core.proposer.published.state()) {
@@ -88,7 +88,7 @@ fn upgrade(city: &mut City, at: usize) {
     }
 }
 
-/// Whoever is up was never sent what it cannot read.
+/// Checks that a running host has never received data that its release cannot read.
 pub fn all_is_read(host: &Host) -> Result<(), Violation> {
     let Some(process) = host.process() else { return Ok(()) };
     let too_new = process.core.proposer.published.too_new();

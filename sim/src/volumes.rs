@@ -28,7 +28,7 @@ use scp_volume::core::{Proof, proof::Trust};
 use self::head::Head;
 use crate::stalls::{Process, Stalls};
 
-/// All hosts see the same: a copy is reached whenever its server is on. Which packets are lost is no matter here.
+/// The replicas and heads of all hosts. A replica is reachable whenever its server is on, regardless of packet loss.
 #[derive(Clone, Default)]
 pub struct Volumes(Arc<Mutex<Things>>);
 
@@ -37,16 +37,16 @@ struct Things {
     stalls: Stalls,
     copies: BTreeMap<(NodeId, ResourceId), Copy>,
     heads: BTreeMap<(NodeId, ResourceId), Head>,
-    /// Added to servers, beside their system disks.
+    /// The disks added to servers, besides their system disks.
     disks: BTreeMap<(NodeId, DiskId), DiskSeen>,
-    /// By volume, and by the index of the revert that its contents start from.
+    /// Number of acknowledged writes, by volume and by the index of the revert that its contents start from.
     acknowledged: BTreeMap<(ResourceId, Epoch), u64>,
     reverts: BTreeSet<(ResourceId, Epoch)>,
     /// The first event that was not yet searched for reverts.
     next_event: u64,
-    /// As the newest state has them.
+    /// Each volume's status in the newest state.
     statuses: BTreeMap<ResourceId, VolumeStatus>,
-    /// The first promise that was broken.
+    /// The first violated invariant.
     broken: Option<String>,
 }
 
@@ -56,15 +56,15 @@ struct Copy {
     size_mib: u64,
     serves: Option<Epoch>,
     is_running: bool,
-    /// How often its process was started: each start breaks the head's connection.
+    /// How often the replica's process was started: each start breaks the head's connection.
     starts: u64,
-    /// Found by the last check.
+    /// The defect that the last check found.
     defect: Option<Defect>,
-    /// Only reported back: a simulated replica that lost writes is never used.
+    /// An administrator's acceptance, which is only reported back: a simulated replica that lost writes is never used.
     accepted: Option<u64>,
     file: File,
     backup: File,
-    /// What it held before it was damaged, until a head has marked it again.
+    /// The replica's file before it was damaged, retained until a head has marked it again.
     undamaged: Option<File>,
 }
 
@@ -72,7 +72,7 @@ struct Copy {
 struct File {
     writes: u64,
     proof: Proof,
-    /// Missing or truncated.
+    /// Set if the file is missing or truncated.
     defect: Option<Defect>,
 }
 
@@ -90,13 +90,13 @@ impl Volumes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A promise that was broken, if one was.
+    /// The first violated invariant, if any.
     pub fn broken(&self) -> Option<String> {
         self.things().broken.clone()
     }
 
-    /// A copy that the city calls in sync has every acknowledged write: the next head may begin with it alone. Damage counts
-    /// from the moment when a head uses the copy.
+    /// Checks that each in-sync replica has every acknowledged write, because the next head may start with it
+    /// alone. Damage counts only once a head uses the replica.
     pub fn misjudged(&self, volume: ResourceId, status: &VolumeStatus) -> Option<String> {
         let things = self.things();
         let acknowledged = *things.acknowledged.get(&things.contents(volume, Epoch(u64::MAX)))?;
@@ -122,7 +122,7 @@ impl Volumes {
         self.things().disks.entry((add.node, add.disk)).or_insert_with(|| add.seen.clone());
     }
 
-    /// Processes end; what is on disks stays.
+    /// Stops a server's processes, and retains its disks.
     pub fn power_off(&self, me: NodeId) {
         let mut things = self.things();
         things.tear_writes(|key| key.0 == me);
@@ -175,7 +175,7 @@ impl Volumes {
         }
     }
 
-    /// Everything of a host; whoever writes goes on writing.
+    /// Returns the facts of a host's volumes, and lets their guests write.
     pub fn observe(&self, me: NodeId) -> Vec<Fact> {
         let mut things = self.things();
         let heads: Vec<ResourceId> =
@@ -206,7 +206,7 @@ impl Copy {
         }
     }
 
-    /// As the real driver: the file is checked when its process is started.
+    /// Ensures a replica. As in the real driver, its file is checked when its process starts.
     fn ensure(&mut self, order: &EnsureReplica) {
         if !self.is_running {
             if order.required.is_none() && self.file.defect.is_some() {
@@ -242,7 +242,7 @@ impl Things {
             .unwrap_or((volume, Epoch(0)))
     }
 
-    /// These heads end in the middle of a write: one copy has it, and the others do not.
+    /// Ends the selected heads in the middle of a write, which only one replica gets.
     fn tear_writes(&mut self, ends: impl Fn((NodeId, ResourceId)) -> bool) {
         let writing = self.heads.iter().filter(|(key, head)| ends(**key) && head.is_writing());
         for ((_, volume), head) in writing {
@@ -256,7 +256,7 @@ impl Things {
         }
     }
 
-    /// What a head sees, and one write of its guest. None: it was closed, and only a note is left.
+    /// Polls a head, and lets its guest write once. Returns `None` if the head was closed.
     fn look(&mut self, me: NodeId, volume: ResourceId) -> Option<Fact> {
         let contents = self.contents(volume, self.heads.get(&(me, volume))?.order.epoch);
         let head = self.heads.get_mut(&(me, volume))?;
@@ -276,7 +276,7 @@ impl Things {
         Some(Fact::Head(HeadFact { volume, epoch: head.order.epoch, run }))
     }
 
-    /// In order if every copy in sync is there.
+    /// Closes a head, gracefully if all in-sync replicas are reachable.
     fn close(&mut self, me: NodeId, volume: ResourceId) -> Vec<Fact> {
         let gone = vec![Fact::UnitGone { unit: Unit::Head(volume) }];
         self.look(me, volume);

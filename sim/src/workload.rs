@@ -40,35 +40,35 @@ use crate::{
 /// Projects whose quota is a register.
 pub const REGISTERS: u64 = 3;
 
-/// What all clients know together.
+/// The combined record of all clients' requests and responses.
 #[derive(Debug, Default)]
 pub struct Ledger {
     /// Acknowledged creations that nobody has asked to undo.
     pub departments: BTreeSet<DepartmentId>,
     pub vms: BTreeMap<VmId, Power>,
-    /// Whose deletion was acknowledged.
+    /// VMs whose deletion was acknowledged.
     pub deleted: BTreeSet<VmId>,
-    /// Those of them that may be in the trash, and that nobody has asked to restore or purge.
+    /// Deleted VMs that may be in the trash, and for which no restore or purge was requested.
     trashed: Vec<VmId>,
-    /// As VMs.
+    /// Images whose creation was acknowledged, and whose deletion was not requested.
     pub images: BTreeSet<ImageId>,
-    /// Admissions that nobody may get: with a used, an expired and a guessed token. From when on, in the
-    /// city's time.
+    /// Admissions that must be refused (a used, an expired and a guessed token), each with the city's time
+    /// from which it may be tried.
     pub forgeries: Vec<(u64, AdmitNode)>,
-    /// Something was granted that may never be.
+    /// The violation, if a forged admission was granted.
     pub forged: Option<String>,
     now_us: u64,
     pub history: BTreeMap<ProjectId, Vec<Operation>>,
-    /// What the clients were told of their commands: the city has to remember all of it, so that nothing is done twice.
+    /// The responses to the clients' commands. The city must remember all of them, so that no command runs twice.
     pub answers: BTreeMap<RequestId, Answer>,
     pub answered: u64,
     pub rejected: u64,
     pub failed: u64,
     next: u64,
     administration: Administration,
-    /// None: this run has no applications.
+    /// The application workload, in runs that have one.
     pub apps: Option<Applications>,
-    /// That somebody asked to add, and nobody to remove.
+    /// Disks whose addition was requested, and whose removal was not.
     disks: Vec<(NodeId, DiskId)>,
     /// The rest of a round of [`snapshots`].
     reverting: VecDeque<Command>,
@@ -77,18 +77,18 @@ pub struct Ledger {
 /// The project that every VM and image of the workload belongs to.
 pub const HOME: ProjectId = ProjectId::from_u128(1);
 
-/// Never reached.
+/// A quota that is never reached.
 pub const AMPLE: Quota =
     Quota { vms: 1000, vcpus: 4000, memory_mib: 1 << 30, disk_mib: 2 << 20, images: 50, keypairs: 100 };
-/// A project that may have little.
+/// A project with a small quota.
 pub const TIGHT: ProjectId = ProjectId::from_u128(2);
 /// Beyond this many VMs, one is deleted before another is made.
 const VMS_MAX: usize = 24;
-/// The same of images.
+/// Beyond this many images, one is deleted before another is made.
 const IMAGES_MAX: usize = 4;
 /// Beyond this many VMs in the trash, one is restored or purged.
 const TRASHED_MAX: usize = 2;
-/// Of all requests, in runs with applications. With more, few rollouts would end before the next push.
+/// Share of requests for applications, in thousandths. With more, few rollouts would end before the next push.
 const APPS_PERMILLE: u64 = 300;
 /// The image that is always there.
 const IMAGE: ImageId = ImageId::from_u128(1);
@@ -103,7 +103,7 @@ impl Ledger {
         self.next
     }
 
-    /// What has to be there before anything else can be asked for.
+    /// The commands that create the resources on which the workload depends.
     pub fn foundation(&mut self, tight: Quota) -> Vec<Command> {
         let department = DepartmentId::from_u128(1);
         let quota = Quota { vms: 0, ..Quota::default() };
@@ -161,7 +161,7 @@ impl Ledger {
         }
     }
 
-    /// A stranger with a token that is not good for it.
+    /// Draws an intruder's join attempt with an invalid token.
     fn forge(&mut self, rng: &mut SplitMix) -> What {
         let due = self.forgeries.iter().filter(|(from_us, _)| *from_us <= self.now_us);
         let due: Vec<_> = due.map(|(_, admit)| admit).collect();
@@ -187,7 +187,7 @@ impl Ledger {
                 false => IMAGE,
             },
             ssh_keys: Vec::new(),
-            // Some fill more than one sector of a disk.
+            // Some user data is long enough to span several disk sectors.
             user_data: match rng.chance(300) {
                 true => vec![rng.between(1, 255) as u8; rng.between(200, 2_500) as usize],
                 false => Vec::new(),
@@ -225,7 +225,7 @@ impl Ledger {
         if self.images.len() >= IMAGES_MAX || (!self.images.is_empty() && rng.chance(300)) {
             let known: Vec<ImageId> = self.images.iter().copied().collect();
             let id = *rng.pick(&known);
-            // A VM may use it: then it stays, and is nobody's to miss.
+            // Stop tracking the image, even though it stays if a VM uses it.
             self.images.remove(&id);
             return Command::DeleteImage(DeleteImage { id });
         }
@@ -239,7 +239,7 @@ impl Ledger {
         Command::CreateImage(Box::new(create))
     }
 
-    /// A disk for volumes comes or goes; what is on it moves away first.
+    /// Draws a command that adds or removes a disk for volumes. Its replicas move away before a removal.
     fn change_disks(&mut self, rng: &mut SplitMix, nodes: &[NodeId]) -> Command {
         if !self.disks.is_empty() && rng.chance(500) {
             let (node, disk) = self.disks.remove(rng.below(self.disks.len() as u64) as usize);
@@ -253,7 +253,7 @@ impl Ledger {
 
     fn delete_vm(&mut self, vm: VmId) -> Command {
         self.vms.remove(&vm);
-        // Odd numbers have a volume, and most of them go to the trash.
+        // VMs with odd numbers have a volume, and most of them go to the trash.
         match vm.0.as_u128() % 8 {
             0 | 1 | 3 | 5 => Command::MoveToTrash(MoveToTrash { subject: Subject::Vm(vm) }),
             _ => Command::DeleteVm(DeleteVm { vm }),
@@ -297,7 +297,7 @@ impl Ledger {
         let vm = *rng.pick(&known);
         What::Write(match rng.below(5) {
             0 => self.delete_vm(vm),
-            // By the VM's number, which takes no random number from the run.
+            // Choose by the VM's number, so that no random number is consumed.
             1 => match vm.0.as_u128() % 5 {
                 0 => Command::ControlVm(Box::new(ControlVm { vm, action: VmAction::HardReboot })),
                 1 => Command::ControlVm(Box::new(ControlVm { vm, action: VmAction::Pause })),
@@ -319,7 +319,7 @@ impl Ledger {
         })
     }
 
-    /// Takes an answer in.
+    /// Records a response.
     pub fn answered(&mut self, begun: u64, now: u64, task: &Task, outcome: &Outcome) {
         match (outcome, &task.what) {
             (Outcome::Failed(_), _) => self.failed += 1,
@@ -353,7 +353,7 @@ impl Ledger {
         }
     }
 
-    /// As if it had been acknowledged.
+    /// Records a command as if it had been acknowledged.
     #[cfg(test)]
     pub fn suppose(&mut self, command: &Command) {
         self.acknowledged(0, 0, command);
@@ -397,7 +397,7 @@ impl Ledger {
     }
 }
 
-/// Whoever is asked will hold it.
+/// Builds the command that creates an image. The node that receives it becomes the image's holder.
 fn image(id: ImageId, label: &str) -> CreateImage {
     CreateImage {
         id,

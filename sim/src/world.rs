@@ -40,17 +40,17 @@ use crate::{
     volumes::Volumes,
 };
 
-/// Hints wait here.
+/// Capacity of the driver's event queue.
 const EVENTS_MAX: usize = 256;
-/// Heads say at once what changes; so often is soon enough here.
+/// Interval between the heads' reports. Real heads report changes immediately, but polling suffices here.
 const HEADS_SPEAK_EVERY: Duration = Duration::from_millis(500);
 
 /// The longest that an op takes before its effect; half of it is added after.
 const OP_MS_MAX: u64 = 400;
-/// The same of a slow hypervisor.
+/// Replaces `OP_MS_MAX` for a slow hypervisor.
 pub const SLOW_OP_MS_MAX: u64 = 3_000;
 
-/// What all servers of a city see.
+/// The simulated resources that all servers of a city share.
 pub struct Shared {
     pub(crate) volumes: Volumes,
     pub(crate) databases: Databases,
@@ -69,7 +69,7 @@ impl Default for Shared {
 /// The engines of one server.
 pub struct World {
     pub engine: Engine,
-    /// Those of the city, and who this server is to them.
+    /// This server's id, and the city's shared volumes and databases.
     volumes: OnceLock<(NodeId, Volumes, Databases)>,
     instances: OnceLock<Instances>,
     stalls: OnceLock<Stalls>,
@@ -81,9 +81,9 @@ struct Things {
     failing_permille: u64,
     op_ms_max: u64,
     images: BTreeSet<ImageId>,
-    /// Those that were ever here.
+    /// All images that this server has ever held.
     held: BTreeSet<ImageId>,
-    /// Chunks and their lists, of images that were taken in here. Copies within a city move no bytes.
+    /// Chunks and manifests of the images imported here. Copies within a city move no bytes.
     pieces: BTreeMap<Digest, Bytes>,
     said: Said,
 }
@@ -109,7 +109,7 @@ impl World {
         })
     }
 
-    /// Volumes, databases and instances are of the whole city.
+    /// Connects this server to the city's shared volumes, databases and instances.
     pub fn share(&self, me: NodeId, shared: &Shared) {
         let _ = self.volumes.set((me, shared.volumes.clone(), shared.databases.clone()));
         let _ = self.instances.set(shared.instances.clone());
@@ -124,7 +124,7 @@ impl World {
         self.instances.get_or_init(Instances::default)
     }
 
-    /// A healthy instance of an application crashes, and mostly recovers. Says which.
+    /// Crashes a healthy application instance, which usually recovers. Returns a description.
     pub fn crash_instance(&self, rng: &mut SplitMix) -> Option<String> {
         let me = self.volumes().0;
         let mut healthy = self.instances().on(me);
@@ -137,13 +137,13 @@ impl World {
         Some(format!("{} of {}", order.label, order.name))
     }
 
-    /// A server has another disk from now on.
+    /// Adds a disk to a server.
     pub fn plug(&self, add: &AddDisk) {
         let (_, volumes, _) = self.volumes();
         volumes.plug(add);
     }
 
-    /// What became of a volume or a database that must not be, or what the newest state wrongly believes of one.
+    /// Reports a violated invariant of a volume or database, or a wrong status of one in the newest state.
     pub fn broken_data(&self, state: &State) -> Option<String> {
         let (_, volumes, databases) = self.volumes();
         volumes.follow(state);
@@ -157,7 +157,7 @@ impl World {
             })
     }
 
-    /// Something that a head or a member here once said.
+    /// Picks an earlier report of a head or database member on this server.
     pub(crate) fn old_report(&self, rng: &mut SplitMix) -> Option<Report> {
         self.things().said.pick(rng)
     }
@@ -170,7 +170,7 @@ impl World {
         self.things.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As ports of a node's process.
+    /// The drivers through which a node's process uses this server.
     pub fn engines(self: &Arc<Self>, clock: Clock) -> Engines {
         let (me, _, databases) = self.volumes();
         databases.start_driver(*me, clock.clone());
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// The image is here from now on, uploaded.
+    /// Stores an image on this server, as after an upload.
     pub fn hold(&self, image: ImageId) {
         let mut things = self.things();
         things.images.insert(image);
@@ -203,12 +203,12 @@ impl World {
         self.things().images.contains(&image)
     }
 
-    /// What runs now.
+    /// The running VMs, with their epochs.
     pub fn running(&self) -> Vec<(VmId, Epoch)> {
         self.engine.running().into_iter().collect()
     }
 
-    /// So many of a thousand ops fail from now on, half of them after having taken effect.
+    /// Makes `permille` of a thousand ops fail, half of them after taking effect.
     pub fn set_failing(&self, permille: u64) {
         self.things().failing_permille = permille;
     }
@@ -218,13 +218,13 @@ impl World {
         self.things().op_ms_max = SLOW_OP_MS_MAX;
     }
 
-    /// Its hypervisor is well again.
+    /// Ends the hypervisor's faults.
     pub fn mend(&self) {
         let mut things = self.things();
         (things.failing_permille, things.op_ms_max) = (0, OP_MS_MAX);
     }
 
-    /// Guests end with their server; what is on its disk stays.
+    /// Stops the server's guests, and retains its disk.
     pub fn power_off(&self) {
         self.engine.lose_power();
         let (me, volumes, databases) = self.volumes();
@@ -234,7 +234,7 @@ impl World {
         self.instances().power_off(*me);
     }
 
-    /// A replica on this server, which is off, loses data. Says what happened.
+    /// Damages a replica on this server, which is off. Returns a description.
     pub fn damage_replica(&self, rng: &mut SplitMix) -> Option<String> {
         let (me, volumes, _) = self.volumes();
         volumes.damage(*me, rng)
@@ -251,7 +251,7 @@ impl World {
         (took, fails && before, fails && !before)
     }
 
-    /// One running guest ends by itself, in order or not.
+    /// Makes a random running guest shut down or crash.
     pub fn end_one(&self, rng: &mut SplitMix) -> Option<VmId> {
         let running = self.running();
         if running.is_empty() {
@@ -266,7 +266,7 @@ impl World {
         Some(vm)
     }
 
-    /// As the real drivers: an old order removes nothing that is newer. A node gives such orders while it reads its log again.
+    /// As in the real drivers, an old op removes nothing newer. A node issues such ops while it replays its log.
     fn fence(&self, op: &Op) -> Result<(), DriverError> {
         let Op::RemoveUnit { unit, epoch } = op else { return Ok(()) };
         let (me, volumes, databases) = self.volumes();

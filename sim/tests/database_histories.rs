@@ -27,9 +27,9 @@ const SHOP: ResourceId = ResourceId::from_u128(1);
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// The leader looks, and proposes what is to be done.
+    /// The leader runs the scheduler and proposes its commands.
     Lead,
-    /// An agent looks, with a copy of the state that is so many changes old, and carries everything out.
+    /// An agent plans from a state that may be some changes old, and executes all its ops.
     Work {
         node: usize,
         behind: usize,
@@ -41,7 +41,7 @@ enum Step {
     PowerOn(usize),
     Drain(usize),
     Uncordon(usize),
-    /// A person wants another primary.
+    /// A user requests a switchover.
     SwitchOver,
 }
 
@@ -65,9 +65,9 @@ struct DatabaseRig {
     engines: Databases,
     agents: BTreeMap<NodeId, Agent>,
     off: BTreeSet<NodeId>,
-    /// As they were: agents may be behind.
+    /// Earlier states, for agents that lag.
     past: Vec<State>,
-    /// Which of them each agent saw last: none goes back in time.
+    /// The index in `past` that each agent saw last, which never decreases.
     seen: BTreeMap<NodeId, usize>,
 }
 
@@ -102,13 +102,13 @@ impl DatabaseRig {
         self.town.node(NODES[at])
     }
 
-    /// What is overtaken is refused, as in any city.
+    /// Proposes a command. An outdated one is refused, as in a real city.
     fn propose(&mut self, actor: Actor, command: Command) {
         let _ = self.town.propose(actor, command);
         self.past.push(self.town.state.clone());
     }
 
-    /// Somebody has to be there to lead.
+    /// The node that acts as the leader, if any can.
     fn leader(&self) -> Option<NodeId> {
         let majority = self.off.len() * 2 < NODES.len();
         self.town.state.nodes.keys().copied().find(|node| majority && !self.off.contains(node))
@@ -196,7 +196,7 @@ impl DatabaseRig {
                 agent.finished(&op, Ok(facts), now);
             }
         }
-        // Without a majority nothing is told.
+        // Reports cannot be committed without a quorum.
         if !reports_lost && !reports.is_empty() && self.leader().is_some() {
             self.propose(Actor::Node(node), Command::Report(ReportBatch { node, reports }));
         }

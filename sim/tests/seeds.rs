@@ -29,7 +29,7 @@ macro_rules! seeds {
 
 // Seeds that once failed are here or in the nightly step `seeds`, each with what it, or an earlier draw of it, found.
 
-/// A node told its own fresh image to be gone, and dropped the only copy.
+/// Regression: a node reported its own new image as gone, and dropped the only replica.
 #[test]
 fn seed_2_keeps_its_promises_and_gives_one_trace() {
     gives_one_trace(2, "memory");
@@ -42,7 +42,7 @@ seeds! { gives_one_trace, "memory":
     seed_20_keeps_its_promises_and_gives_one_trace = 20,
 }
 
-/// A city's scratch directory took its name from the seed, too, and more of that when other cities had the name.
+/// Regression: a name collision between cities' scratch directories consumed extra randomness from the seed.
 #[test]
 fn seeds_that_run_at_once_give_the_traces_that_they_give_alone() {
     let together = simulate(&["--seeds", "33..35"]);
@@ -117,7 +117,7 @@ fn a_hundred_members_know_an_update_within_a_second_and_a_death_within_three() {
     simulate(&["curve", "--members", "100"]);
 }
 
-/// One every 370 ms: all the time there are some that are dead, observe others, and do not count as down yet.
+/// A member dies every 370 ms, so some observers are always dead but not yet marked down.
 #[test]
 fn of_thirty_members_that_die_one_after_the_other_each_is_declared_dead_within_three_seconds() {
     simulate(&["curve", "--members", "100", "--deaths-alone", "--deaths", "30"]);
@@ -129,7 +129,7 @@ fn two_cities(seed: &str) -> String {
 
 #[test]
 fn two_cities_keep_their_treaty_under_faults() {
-    // Which refusals a seed meets changes with the code: seeds are played until each one has occurred.
+    // The refusals that a seed produces change with the code, so run seeds until each has occurred.
     let mut missing = vec!["is suspended", "does not let you ask", "may not be in"];
     // The last refusal is rare, so a seed that is known to meet all three goes first.
     for seed in (13..17).chain(9..13) {

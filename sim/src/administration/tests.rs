@@ -1,11 +1,11 @@
-//! Checks that the simulator plays every command.
+//! Checks that the simulator issues every command.
 
 use super::*;
 use crate::workload::{Ledger, What};
 
 macro_rules! played {
     ($($who:ident: $($command:ident)*;)*) => {
-        /// Without a wildcard: a new command does not compile until somebody plays it.
+        /// The match has no wildcard, so a new command does not compile until it is listed here.
         fn name_of(command: &Command) -> &'static str {
             match command {
                 $($(Command::$command { .. } => stringify!($command),)*)*
@@ -27,26 +27,26 @@ played! {
         RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
         MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
         CreateArchive RunTask CancelTask EndSession SetTotp UseSecondFactor;
-    // The reports about snapshots in the replicas are not simulated: the state's tests play them, and the table `snapshots`.
+    // Reports about snapshots in the replicas are not simulated: the state's tests and the table `snapshots` cover them.
     city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
         CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress HoldEvacuation;
-    // The simulation in `scp-keys` plays these, with the real cryptography.
+    // The simulation in `scp-keys` covers these commands, with the real cryptography.
     keys: SetRecoveryKey DealSecret AddProjectKey;
-    // Not simulated: golden scripts play these, and the table `erasure` on real servers.
+    // Not simulated: golden scripts cover these commands, and the table `erasure` on real servers.
     oversight: SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure;
-    // Not simulated: a golden script plays these, and the theft demo on real servers.
+    // Not simulated: a golden script covers these commands, and the theft demo on real servers.
     theft: SealSecrets ReplaceAuthority;
-    // Not simulated: a golden script plays it, and the table `directories` on real servers.
+    // Not simulated: a golden script covers this command, and the table `directories` on real servers.
     directories: ChangeLogins;
-    // `crate::migration` plays it, with a finer model of guests than the cities have.
+    // `crate::migration` covers this command, with a finer model of guests than the cities have.
     migration: MigrateVm;
     // Not simulated: the table `audit` exchanges these between two real cities.
     partners: CountersignAudit;
-    // Not simulated: a golden script plays these, and the table `vault` between two real cities.
+    // Not simulated: a golden script covers these commands, and the table `vault` between two real cities.
     vaults: ChangeVault ReportVault;
-    // Not simulated: a golden script plays these, and the table `backups` on real servers.
+    // Not simulated: a golden script covers these commands, and the table `backups` on real servers.
     targets: ChangeTarget ReportTarget;
-    // Not simulated: a golden script plays it, and the table `runtimes` on real servers.
+    // Not simulated: a golden script covers this command, and the table `runtimes` on real servers.
     versions: StepDatabase;
     // Not simulated: the API's tests interrupt each step, and the table `operations` runs on real servers.
     operations: ChangeOperation;
@@ -56,7 +56,7 @@ played! {
 fn clients_ask_for_every_command_that_people_can_give() {
     let (_, expected) = PLAYED[0];
     let mut asked = BTreeSet::new();
-    // Some commands are rare: seeds are played until each one has occurred.
+    // Some commands are rare, so run seeds until each command has occurred.
     for seed in 7..15 {
         let mut rng = SplitMix::new(seed);
         let mut ledger = Ledger::default();

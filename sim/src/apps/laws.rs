@@ -1,4 +1,4 @@
-//! What must hold for applications, judged by what their sandboxes really did.
+//! Invariants of applications, checked against what their sandboxes really did.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ impl AppLaws {
             };
             let live: Vec<Epoch> =
                 status.live.into_iter().flat_map(|it| status.web_of(it)).map(|it| it.0).collect();
-            // With another generation it may have been stopped meanwhile.
+            // If the generation has changed, the application may have been stopped meanwhile.
             let served = before.get(&id).filter(|(generation, _)| *generation == app.resource.generation);
             let could_serve = served.is_some_and(|(_, epochs)| epochs.iter().any(is_well));
             if could_serve && !live.iter().copied().any(was_healthy) {
@@ -53,7 +53,7 @@ impl AppLaws {
     }
 }
 
-/// What a healed city has still to do for an application or a share, on these servers.
+/// Describes an application or share that has not yet converged on these servers.
 pub(crate) fn unsettled(
     state: &State,
     instances: &Instances,
@@ -83,7 +83,7 @@ pub(crate) fn unsettled(
     unserved.map(|(share, _)| format!("share {} is not served", share.name))
 }
 
-/// It has its wanted instances, and nothing is in progress, except for what no node can run.
+/// Whether the application has its desired instances and no work in progress, except work that no node can run.
 fn is_as_wanted(state: &State, instances: &Instances, app: AppRecord<'_>) -> bool {
     let (id, status) = (app.resource.id, app.status);
     let can_run = |number: u64, job: Job| {
@@ -94,7 +94,7 @@ fn is_as_wanted(state: &State, instances: &Instances, app: AppRecord<'_>) -> boo
             feasibility::obstacle_of_instance(state, id, &release.template.program, needs, node, room)
                 .is_none()
         };
-        // Its only copy may have been on a server that broke.
+        // The code's only replica may have been on a server that was lost.
         let code = &state.compute.images[&release.code.unwrap_or(release.template.package)];
         state.nodes.values().any(fits) && code.holders().next().is_some()
     };

@@ -1,4 +1,4 @@
-//! What clients do with applications and shares, in runs with `--apps`. [`laws`] judges what comes of it.
+//! The client workload for applications and shares, in runs with `--apps`. [`laws`] checks the results.
 
 pub(crate) mod laws;
 
@@ -25,23 +25,23 @@ use crate::{
     workload::{HOME, name},
 };
 
-/// Above the ids of VMs and images.
+/// First id of this workload, above the ids of VMs and images.
 const FIRST_ID: u128 = 1 << 90;
 const APPS_MAX: usize = 3;
 const SHARES_MAX: usize = 2;
 
-/// What was acknowledged.
+/// The acknowledged resources of the application workload.
 #[derive(Debug, Default)]
 pub struct Applications {
-    /// Uploaded, and not pushed yet.
+    /// Packages that were uploaded but not yet pushed.
     packages: Vec<ImageId>,
-    /// Each with all specs that it has had.
+    /// Each application, with all specs that it has had.
     apps: BTreeMap<ResourceId, Vec<App>>,
     shares: Vec<ResourceId>,
 }
 
 impl Applications {
-    /// The next command; `number` was never given before.
+    /// Draws the next command. `number` must be unique.
     pub(crate) fn draw(&mut self, rng: &mut SplitMix, number: u64) -> Command {
         let id = ResourceId::from_u128(FIRST_ID + (u128::from(number) << 32));
         let create = |spec| {
@@ -92,7 +92,7 @@ impl Applications {
         }
     }
 
-    /// Of the last package that was uploaded.
+    /// Draws a template for the last uploaded package.
     fn template(&mut self, rng: &mut SplitMix) -> Template {
         let mut env = BTreeMap::from([("LOAD".into(), (*rng.pick(&["low", "normal", "high"])).into())]);
         env.extend(
@@ -119,7 +119,7 @@ impl Applications {
         }
     }
 
-    /// Pushes, rolls back, scales, stops or starts it.
+    /// Draws a command that pushes, rolls back, scales, stops or starts the application.
     fn change(&mut self, rng: &mut SplitMix, id: ResourceId) -> Command {
         let history = &self.apps[&id];
         let (earlier, mut app) = (rng.pick(history).template.clone(), history[history.len() - 1].clone());
@@ -155,7 +155,7 @@ impl Applications {
     }
 }
 
-/// As the API does, the node that is asked bases a change on what it has read.
+/// Completes a command from the receiving node's state, as the API does.
 pub(crate) fn complete(command: &mut Command, state: &State) {
     if let Command::ChangeResource(change) = command
         && let Some(app) = state.app(change.id)

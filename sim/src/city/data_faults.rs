@@ -16,7 +16,7 @@ use crate::{
     stalls::{Cause, Process, REPLACED_WITHIN_MS},
 };
 
-/// In so many windows of a thousand a process stalls, and a server's databases are backed up.
+/// Chances per window, in thousandths, that a process stalls and that a server's databases are backed up.
 const STALL_PERMILLE: u64 = 8;
 const BACKUP_PERMILLE: u64 = 10;
 /// A hung primary is replaced by a failover, which starts after 15 s. If its successor's node is being drained, a switchover
@@ -24,7 +24,7 @@ const BACKUP_PERMILLE: u64 = 10;
 const FAILOVER_WITHIN_MS: u64 = 30_000;
 /// Every volume and database that is in use acknowledges a write in this time.
 const WRITES_WITHIN_MS: u64 = 2_000;
-/// So many members are damaged in the settled city, one after another.
+/// Number of members that are damaged in the settled city, one after another.
 const DAMAGE_ROUNDS: usize = 2;
 
 /// How many writes each volume and database that is in use has acknowledged.
@@ -57,7 +57,7 @@ impl City {
         self.stall(at, *process, cause);
     }
 
-    /// Damages a member on a server that has just lost power, at every second power cut. Says what happened.
+    /// Damages a member on a server that has just lost power, at every second power cut. Returns a description.
     pub(crate) fn damage_member(&self, at: usize) -> Option<String> {
         let (me, mut rng) = (self.hosts[at].id, SplitMix::new(self.now_us ^ self.hosts[at].id.0));
         let databases = self.shared.databases.redundant_on(me);

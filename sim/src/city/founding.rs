@@ -12,7 +12,7 @@ use scp_model::{
 use super::City;
 use crate::{administration::lasting_database, checks::Violation, quic::Papers, workload::name};
 
-/// The country of servers that are not at home.
+/// The country of the servers that are abroad.
 pub(crate) const ABROAD: &str = "US";
 
 impl City {
@@ -53,8 +53,7 @@ impl City {
         Ok(())
     }
 
-    /// What strangers will try to get in with: a token that is used, one that expires, one whose secret
-    /// they do not know.
+    /// Prepares the intruders' join attempts: with a used token, an expired token, and a wrong secret.
     fn forgeries(&mut self) -> Result<(), Violation> {
         let (short, good) = (JoinTokenId::from_u128(100), JoinTokenId::from_u128(101));
         let secret = Digest([100; 32]);
@@ -103,7 +102,7 @@ impl City {
         }))
     }
 
-    /// What a server joins by, with a number that no other ever had.
+    /// The commands that create a join token and admit a server with it. `number` must be unique.
     pub(super) fn admission(&self, at: usize, number: u128) -> (Command, Command) {
         let id = JoinTokenId::from_u128(number);
         let secret = Digest([number as u8; 32]);
@@ -122,7 +121,7 @@ impl City {
             profile: NodeProfile {
                 name: host.name.clone(),
                 zone: host.zone.clone(),
-                // Some servers stand where the data of some projects may not be.
+                // Some servers are in a country that is forbidden for some projects' data.
                 country: if at % 3 == 2 && !host.site.has_partner { ABROAD } else { host.site.country }
                     .parse()
                     .expect("two upper-case letters"),

@@ -5,16 +5,16 @@
 use super::City;
 use crate::{checks::Violation, entropy::SplitMix};
 
-/// In so many runs of a thousand.
+/// Share of runs with a long partition, in thousandths.
 const CUT_PERMILLE: u64 = 200;
-/// Until it is declared down, and no start that was ordered before can still be in progress.
+/// Wait before the crash, until the server is declared down and no earlier start can still be in progress.
 const BEFORE_CRASH_MS: u64 = 12_000;
-/// Longer than the first pauses before a guest is started again.
+/// Wait after the crash, longer than a guest's first restart delays.
 const AFTER_CRASH_MS: u64 = 3_000;
 
 impl City {
     pub(super) fn play_long_cut(&mut self) -> Result<(), Violation> {
-        // Its own numbers: whatever else a seed draws stays as it is.
+        // Use a separate random generator, so that the seed's other draws do not change.
         let mut rng = SplitMix::new(self.seed ^ 0xc07);
         let busy = (0..self.hosts.len()).filter(|at| !self.hosts[*at].world.running().is_empty());
         let busy: Vec<usize> = busy.collect();

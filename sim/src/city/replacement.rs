@@ -13,14 +13,14 @@ use scp_model::{
 use super::City;
 use crate::{checks::Violation, entropy::SplitMix, host::Host, world::World};
 
-/// In so many runs of a thousand.
+/// Share of runs in which a server is replaced, in thousandths.
 const REPLACED_PERMILLE: u64 = 300;
-/// Names and addresses of new servers begin here.
+/// First number for the names and addresses of new servers.
 const FIRST_NUMBER: usize = 200;
 
 impl City {
     pub(super) fn play_replacement(&mut self) -> Result<(), Violation> {
-        // Its own numbers: whatever else a seed draws stays as it is.
+        // Use a separate random generator, so that the seed's other draws do not change.
         let mut rng = SplitMix::new(self.seed ^ 0x7e91ace);
         if !rng.chance(REPLACED_PERMILLE) {
             return Ok(());
@@ -59,15 +59,15 @@ impl City {
 
     fn give_up_vm(&mut self, other: usize, vm: VmId) -> Result<(), Violation> {
         self.ledger.vms.remove(&vm);
-        // It may have been given up for another reason already.
+        // The VM may already have been deleted for another reason.
         if self.ledger.deleted.insert(vm) {
             self.ask(other, Command::DeleteVm(DeleteVm { vm }))?;
         }
         Ok(())
     }
 
-    /// An image is lost with its server when all others are drained or may not have it, and nothing starts from it any more. An
-    /// image that could have had a second copy is no excuse.
+    /// Gives up the VMs whose image is lost with the server because all other servers are drained or may not
+    /// store it. An image that could have had a second replica does not qualify.
     fn give_up_vms_of_lost_images(&mut self, other: usize, at: usize) -> Result<(), Violation> {
         let lost = self.hosts[at].id;
         let Some(state) = self.state_of(other) else { return Ok(()) };
@@ -84,7 +84,7 @@ impl City {
         vms.try_for_each(|vm| self.give_up_vm(other, vm.id))
     }
 
-    /// A server is not removed as long as something would be lost with it that nobody has given up.
+    /// Gives up the resources whose only replica is on the server, because they block its removal.
     fn give_up_only_copies(&mut self, other: usize, at: usize) -> Result<(), Violation> {
         let lost = self.hosts[at].id;
         let Some(state) = self.state_of(other) else { return Ok(()) };
@@ -108,7 +108,7 @@ impl City {
             match vm {
                 Some(vm) => {
                     self.give_up_vm(other, vm)?;
-                    // Its disk goes with it, and where it runs on another server that takes a while.
+                    // The VM's disk is deleted with the VM, which takes a while if that runs on another server.
                     self.until("a VM whose disk is lost is deleted", |city| {
                         city.state_of(other).is_some_and(|state| !state.is_only_copy(key.id, lost))
                     })?;

@@ -7,13 +7,13 @@ use scp_model::{Command, DepartmentId, command::CreateDepartment};
 use super::{City, WINDOW_US};
 use crate::{checks::Violation, workload::name};
 
-/// The copy is told apart within seconds.
+/// Time limit for detecting the clone.
 const TOLD_APART_MS: u64 = 10_000;
-/// How its process says why it ends.
+/// The message with which the clone's process exits.
 const REASON: &str = "another server with this server's identity runs at";
 
 impl City {
-    /// It ends before it takes part in anything, the others name both addresses, and the city goes on.
+    /// Checks that a clone exits before it participates, the other nodes report both addresses, and the city continues.
     pub(super) fn play_second_server(&mut self) -> Result<(), Violation> {
         let at = (self.now_us / WINDOW_US) as usize % self.hosts.len();
         let mut second = self.hosts[at].cloned();
@@ -47,7 +47,7 @@ impl City {
         self.until("the city converges again", City::is_settled)
     }
 
-    /// The copy lives through the window after all others.
+    /// Runs the clone through the window, after all other hosts.
     pub(super) fn second_lives(&mut self) {
         let Some(second) = &mut self.second else { return };
         while second.time.city_us() < self.now_us {

@@ -12,7 +12,7 @@ use scp_state::{State, feasibility};
 
 use super::City;
 
-/// Whether all copies have everything. Those of a VM that fits nowhere are resynced when it starts.
+/// Whether all replicas of a volume are in sync. Those of an unplaceable VM are resynced when it starts.
 fn volume_is_level(state: &State, volume: ResourceId) -> bool {
     let vm = state.spec_of::<Volume>(volume).and_then(|volume| volume.vm);
     let waits = vm.and_then(|vm| state.compute.vms.get(&vm)).is_some_and(|vm| vm.placement.is_none());
@@ -30,8 +30,8 @@ fn has_unplaceable_volume(state: &State, vm: &Vm) -> bool {
     })
 }
 
-/// Whether it has as many members as it is to have, and all have everything. One that fits nowhere waits, and so may
-/// one in the trash.
+/// Whether a database has all its members, and all are in sync. An unplaceable database waits, and so may one
+/// in the trash.
 fn database_is_level(status: &DatabaseStatus) -> bool {
     let has_all = |(node, member): (&NodeId, &Member)| member.is_confirmed || status.primary == Some(*node);
     status.is_dormant
@@ -40,7 +40,7 @@ fn database_is_level(status: &DatabaseStatus) -> bool {
 }
 
 impl City {
-    /// Everything that was asked for is so, everywhere.
+    /// Whether all hosts have reached the desired state.
     pub(crate) fn is_settled(&mut self) -> bool {
         let Some(states) = self.states() else { return false };
         let (_, first) = &states[0];
@@ -62,7 +62,7 @@ impl City {
             && self.stray(first).is_none()
     }
 
-    /// Something on a host that the state does not grant, or nothing where the state believes something.
+    /// Describes a workload that a host has without a grant, or that the state expects on a host that lacks it.
     fn stray(&self, state: &State) -> Option<String> {
         for host in &self.hosts {
             for (id, epoch) in host.world.running() {
@@ -98,7 +98,7 @@ impl City {
             (_, VmPhase::Deleting) => false,
             (Power::Running, VmPhase::Running) => vm.node().is_some_and(runs),
             (Power::Running, VmPhase::Crashed) => vm.spec.restart == RestartPolicy::Never,
-            // It fits nowhere: the workload asks for more than there is, now and then.
+            // The VM fits nowhere: the workload sometimes requests more than the city's capacity.
             (_, VmPhase::Pending) => true,
             (Power::Running, VmPhase::Bound) => has_unplaceable_volume(state, vm),
             (Power::Stopped, VmPhase::Stopped) => !vm.node().is_some_and(runs),
@@ -106,7 +106,7 @@ impl City {
         }
     }
 
-    /// For the message of a city that does not settle.
+    /// Describes the city's status, for the error when it does not settle.
     pub(crate) fn standing(&self) -> String {
         let Some(states) = self.states() else { return "a process is not up".into() };
         let indices: Vec<u64> = states.iter().map(|(_, state)| state.index).collect();

@@ -22,7 +22,7 @@ const ZONES: u64 = 4;
 
 pub(super) struct SyntheticCity {
     pub(super) state: State,
-    /// In the order of their joining.
+    /// The nodes, in join order.
     pub(super) nodes: Vec<NodeId>,
     now: Timestamp,
     proposals: u128,
@@ -104,7 +104,7 @@ impl SyntheticCity {
         }
     }
 
-    /// Leads until the runtime ends; says whom it declared down, and when.
+    /// Runs the leader until the runtime ends, and reports which nodes it declares down, and when.
     pub(super) async fn lead(
         mut self,
         observer: Observer,

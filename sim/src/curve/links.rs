@@ -20,10 +20,10 @@ use tokio::sync::mpsc;
 
 use crate::entropy::SplitMix;
 
-/// Of a thousand one-way messages so many are lost.
+/// Loss rate of one-way messages, in thousandths.
 const LOSS_PERMILLE: u64 = 5;
 
-/// What passed one member's transport port.
+/// Traffic counters of one member.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     sent: AtomicU64,
@@ -47,13 +47,13 @@ impl Tally {
         self.received.load(Relaxed)
     }
 
-    // Set where it begins and where it ends, by name.
+    // Starts or ends the member's stall.
     pub(super) fn stall(&self, stalled: bool) {
         self.is_stalled.store(stalled, Relaxed);
     }
 }
 
-/// One member's end.
+/// One member's transport.
 pub(super) struct Link {
     inner: Arc<MemoryTransport>,
     tallies: Tallies,
@@ -116,7 +116,7 @@ impl Transport for Link {
     }
 }
 
-/// Answers the leader's questions about silence, and nothing else.
+/// A service that answers only the leader's silence queries.
 #[derive(Default)]
 pub(super) struct ProbeService {
     observer: Mutex<Option<Observer>>,

@@ -40,24 +40,24 @@ use tokio::{
 use self::links::{Link, ProbeService, Tally};
 use crate::entropy::SplitMix;
 
-/// They are neither killed nor stalled.
+/// Number of voters, which are neither killed nor stalled.
 pub const VOTERS: usize = 5;
-/// Circles are complete and chitchat has told everything to everyone by then.
+/// Time allowed for gossip to converge.
 const SETTLE: Duration = Duration::from_secs(30);
 const QUIET: Duration = Duration::from_secs(30);
-/// How often members' load changes in production: the kernel computes it so often.
+/// How often a member's load changes: the kernel's interval for the load average.
 const LOAD_INTERVAL: Duration = Duration::from_secs(5);
 const UPDATES: u64 = 10;
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const SPREAD_MAX: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(10);
-/// The longest stall that is no death.
+/// The longest stall after which a node must still count as alive.
 const STALL: Duration = Duration::from_secs(2);
-/// Every observer has heard everyone by then.
+/// Time allowed until all observers have received heartbeats.
 const SETTLE_OBSERVERS: Duration = Duration::from_secs(4);
 const AFTER: Duration = Duration::from_secs(6);
 
-/// What of a city is played and measured.
+/// The parts of a city that are simulated and measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Scope {
     #[default]
@@ -66,42 +66,42 @@ pub enum Scope {
     Deaths,
 }
 
-/// Which city, and what befalls it.
+/// The city to measure, and its faults.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     pub members: usize,
     pub seed: u64,
     pub scope: Scope,
-    /// How many are killed, and before that stalled; 1 %, from 3 to 50, when it is not said.
+    /// Number of members that are stalled and later killed. Default: 1 %, between 3 and 50.
     pub deaths: Option<usize>,
-    /// From one kill to the next.
+    /// Time between two kills.
     pub apart: Duration,
 }
 
-/// What one city measured.
+/// The measurements of one city.
 #[derive(Debug, Clone, Default)]
 pub struct Point {
     pub members: usize,
     pub scope: Scope,
-    /// How long after a fact changed each who hears of it first hand, and each voter, knew; milliseconds. Of
-    /// 200 messages one is lost: whoever misses the news by both trees waits for an exchange.
+    /// Milliseconds until a changed fact reached each direct recipient and each voter. One message in 200 is
+    /// lost; a member that misses the news in both trees waits for an exchange.
     pub spread_ms: Vec<u64>,
     /// How long after a kill the node was declared down; milliseconds.
     pub noticed_ms: Vec<u64>,
     pub killed: usize,
-    /// Declared down though neither killed nor stalled.
+    /// Number of nodes declared down though neither killed nor stalled.
     pub false_deaths: usize,
     pub stalled: usize,
-    /// Declared down though only stalled for [`STALL`].
+    /// Number of nodes declared down though only stalled for [`STALL`].
     pub stalled_deaths: usize,
-    /// Sent by a member, bytes a second: the mean, and the most of one.
+    /// Bytes per second sent by a member: the mean, and in the next field the maximum.
     pub sent_mean: u64,
     pub sent_max: u64,
     /// Received by the leader, bytes a second.
     pub received_leader: u64,
 }
 
-/// The value that so many in a hundred do not exceed.
+/// The value that `percent` percent of the values do not exceed.
 fn percentile(values: &[u64], percent: usize) -> Option<u64> {
     let mut values = values.to_vec();
     values.sort_unstable();
@@ -118,7 +118,7 @@ impl Point {
         percentile(&self.noticed_ms, 99).filter(|_| self.noticed_ms.len() == self.killed)
     }
 
-    /// Every promise that this point breaks; a miss is said, not hidden.
+    /// The targets that these measurements miss.
     pub fn misses(&self) -> Vec<&'static str> {
         let above = |value: Option<u64>, most: u64| value.is_none_or(|value| value > most);
         let goals = [
@@ -176,7 +176,7 @@ impl fmt::Display for Point {
     }
 }
 
-/// Measures a city. The same plan gives the same point. `tell` hears what is played next: a large city takes long.
+/// Measures a city deterministically. `tell` receives progress messages, because a large city takes long.
 pub fn measure(plan: Plan, tell: impl Fn(&str)) -> Point {
     let Plan { members, scope, .. } = plan;
     assert!(members > VOTERS, "somebody has to die, and no voter does");
@@ -215,10 +215,10 @@ struct Member {
 struct Curve {
     plan: Plan,
     network: MemoryNetwork,
-    /// In the order of their joining; the first leads, the first few vote.
+    /// The nodes, in join order. The first is the leader, and the first few are voters.
     nodes: Vec<NodeId>,
     members: BTreeMap<NodeId, Member>,
-    /// Of every member; of nobody when deaths alone are measured.
+    /// Each member's gossip; empty if only failure detection is measured.
     gossips: BTreeMap<NodeId, Gossip>,
     roster: watch::Receiver<Arc<Roster>>,
     declared: mpsc::UnboundedReceiver<(NodeId, Instant)>,
@@ -272,7 +272,7 @@ impl Curve {
         }
     }
 
-    /// Nothing but the load of the servers changes: what does a member send?
+    /// Measures the members' traffic while only their load changes.
     async fn quiet(&mut self, point: &mut Point) {
         self.members.values().for_each(|member| member.tally.reset());
         let turns = QUIET.as_secs() / LOAD_INTERVAL.as_secs();
@@ -286,7 +286,7 @@ impl Curve {
         point.received_leader = self.members[&self.nodes[0]].tally.received() / QUIET.as_secs();
     }
 
-    /// Facts change at one member at a time.
+    /// Measures the propagation of facts, which change at one member at a time.
     async fn updates(&mut self, point: &mut Point) {
         for number in 0..UPDATES {
             let node = *self.rng.pick(&self.nodes);
@@ -310,7 +310,7 @@ impl Curve {
         }
     }
 
-    /// None of them leads or votes.
+    /// The nodes to stall and kill. None of them is a voter.
     fn victims(&mut self) -> Vec<NodeId> {
         let count = self.plan.deaths.unwrap_or((self.nodes.len() / 100).clamp(3, 50));
         let mut victims = BTreeSet::new();
@@ -342,7 +342,7 @@ impl Curve {
             if let Some(gossip) = self.gossips.remove(&node) {
                 gossip.shutdown().await;
             }
-            // A server without power refuses nothing: who asks it waits.
+            // A server without power refuses no request, so its callers wait for their timeout.
             member.tally.stall(true);
             self.network.leave(node);
             killed.insert(node, Instant::now());
@@ -359,7 +359,7 @@ impl Curve {
     }
 }
 
-/// What a member of production tells, of the same size.
+/// Publishes facts of the same size as in production.
 fn tell(gossip: &Gossip, turn: u64) {
     let facts = [("software", "0.1.0".to_owned())];
     let gauges = [

@@ -9,7 +9,7 @@ use scp_state::State;
 use super::{Databases, Disk, Key, Things};
 use crate::{entropy::SplitMix, stalls::Process};
 
-/// Decision 38: a member waits so long for all other members that are up.
+/// How long a member waits for all other members that are up (decision 38).
 const WITNESSES_AWAITED_FOR: Duration = Duration::from_secs(10);
 
 impl Databases {
@@ -42,7 +42,7 @@ impl Databases {
         redundant.map(|(id, _)| *id).collect()
     }
 
-    /// Damages a member whose server is off. Says what happened.
+    /// Damages a member whose server is off. Returns a description.
     pub fn damage(&self, me: NodeId, database: ResourceId, rng: &mut SplitMix) -> String {
         let mut things = self.things();
         let member = things.member((me, database));

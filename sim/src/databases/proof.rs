@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Key, Things};
 use crate::stalls::Process;
 
-/// The driver waits so long for an engine's answer.
+/// How long the driver waits for an engine's response.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What `scpd` knows about a member, and loses when it exits.
@@ -51,7 +51,7 @@ impl Things {
         })
     }
 
-    /// Asks the other members for this one's number, before its engine starts.
+    /// Queries the other members for this member's sequence number, before its engine starts.
     fn recall(&mut self, key: Key) -> Option<MemberRun> {
         let member = &self.members[&key];
         if member.memory.has_recalled || !member.is_engine_stopped {
@@ -75,7 +75,7 @@ impl Things {
         Some(memory.recall_error.clone().map_or(MemberRun::Starting, MemberRun::Failing))
     }
 
-    /// The number that the server `peer` has stored for a member.
+    /// The sequence number that the server `peer` has stored for a member.
     pub(super) fn witnessed(&self, peer: NodeId, key: Key) -> u64 {
         let witness = self.members.get(&(peer, key.1));
         witness.and_then(|witness| witness.disk.witnessed.get(&key.0)).copied().unwrap_or_default()
@@ -109,7 +109,7 @@ impl Things {
         None
     }
 
-    /// Raises the number of a member whose log has grown, and sends it to the other members.
+    /// Raises the sequence number of a member whose log has grown, and sends it to the other members.
     pub(super) fn advance(&mut self, key: Key) {
         let position = self.position(key);
         let member = self.member(key);

@@ -10,7 +10,7 @@ use crate::city::City;
 const HOUR_MS: i64 = 3_600_000;
 
 impl Faulter {
-    /// It jumps, and runs too fast or too slow from then on.
+    /// Makes a host's clock jump, and drift from then on.
     pub(super) fn bad_clock(&mut self, city: &City, at: usize) {
         let offset_ms = self.rng.between(0, 20_000) as i64 - 10_000;
         let drift_ppm = self.rng.between(0, 2_000) as i64 - 1_000;
@@ -21,7 +21,7 @@ impl Faulter {
         host.time.set_drift(drift_ppm);
     }
 
-    /// Only one at a time: the others are the majority that knows better.
+    /// Sets a host's clock off by days. Only one clock at a time is, so that the majority stays correct.
     pub(super) fn wrong_clock(&mut self, city: &City, at: usize) {
         let is_wrong = |offset_ms: i64| offset_ms.abs() >= HOUR_MS;
         if city.hosts.iter().any(|host| is_wrong(host.time.offset_ms.load(Ordering::Relaxed))) {

@@ -7,10 +7,10 @@ use super::{End, Faulter, Stop, over, strike};
 use crate::{city::City, entropy::SplitMix, rot::Rot};
 
 impl Faulter {
-    /// What its disk holds now comes back later.
+    /// Backs up a host's disk, and schedules its restore.
     pub(super) fn back_up(&mut self, city: &City, at: usize, until_us: u64) {
         let host = &city.hosts[at];
-        // Nobody would repair damage that comes back with the copy.
+        // Back up only an intact disk: nothing would repair damage that returns with the restore.
         let is_whole = !host.disk.is_dead() && host.rot.is_none();
         if host.is_running() && is_whole && !host.is_copy && !self.backups.contains_key(&at) {
             self.backups.insert(at, host.disk.fork(Loss::Nothing));
@@ -18,7 +18,7 @@ impl Faulter {
         }
     }
 
-    /// Only if everybody could know better: of two nodes that forget the same, nobody can ask the other.
+    /// Restores a host's disk, unless another restore is unresolved: two restored nodes cannot correct each other.
     pub(super) fn put_back(&mut self, city: &mut City, at: usize) {
         let Some(backup) = self.backups.remove(&at) else { return };
         let is_whole = !city.hosts[at].disk.is_dead() && city.hosts[at].rot.is_none();
@@ -34,7 +34,7 @@ impl Faulter {
         self.ends.push((city.now_us() + self.rng.between(100, 3_000) * 1000, End::Start(at)));
     }
 
-    /// Its process is killed, and starts on a disk that is not what it was.
+    /// Kills a host's process, flips a bit on its disk, and restarts it.
     pub(super) fn rot(&mut self, city: &mut City, at: usize, until_us: u64) {
         if !city.hosts[at].is_running() || city.hosts[at].rot.is_some() {
             return;
@@ -49,7 +49,7 @@ impl Faulter {
     }
 }
 
-/// At every second power cut. With numbers of its own: the other faults of a seed stay as they are.
+/// Damages data at every second power cut. A separate random generator leaves the seed's other faults unchanged.
 pub(super) fn damage_data(city: &City, at: usize) {
     let (host, mut rng) = (&city.hosts[at], SplitMix::new(city.now_us() ^ at as u64));
     if rng.chance(500)
@@ -62,7 +62,7 @@ pub(super) fn damage_data(city: &City, at: usize) {
     }
 }
 
-/// Unless its process could start.
+/// Repairs a host's flipped bit, unless its process has started despite it.
 pub(super) fn repair(city: &mut City, at: usize) {
     over(city, at..at + 1, &[Seen::Damage]);
     let Some(rot) = city.hosts[at].rot.take() else { return };

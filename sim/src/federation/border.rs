@@ -6,13 +6,13 @@ use scp_model::NodeId;
 
 use crate::{entropy::SplitMix, net::Link};
 
-/// A firewall lets answers in for so long after a datagram went out, as Linux does.
+/// How long a firewall admits responses after an outgoing datagram, as in Linux.
 const REMEMBERED_US: u64 = 30_000_000;
 
-/// The ways between the servers of two cities. Faults within a city, and their healing, leave it as it is.
+/// The links between two cities. Faults within a city, and their healing, do not affect them.
 pub struct Border {
     pub link: Link,
-    /// For each city: nothing that it sends arrives.
+    /// For each city, whether its outgoing packets are dropped.
     pub is_cut: [bool; 2],
     /// The city that can dial, and cannot be dialed.
     pub behind_firewall: Option<usize>,

@@ -30,14 +30,14 @@ impl History {
         }
     }
 
-    /// The state at that moment, and all after it.
+    /// The state at `at_us`, and all later states.
     fn since(&self, at_us: u64) -> impl Iterator<Item = &State> {
         let first = self.0.partition_point(|(from_us, _)| *from_us <= at_us).saturating_sub(1);
         self.0[first..].iter().map(|(_, state)| &**state)
     }
 }
 
-/// Why a successful reply, asked for at `asked_us`, must not have been given.
+/// Checks that a successful reply to a request sent at `asked_us` was permitted.
 pub(super) fn check(
     [home, abroad]: [&History; 2],
     asked_us: u64,

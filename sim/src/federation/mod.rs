@@ -40,21 +40,21 @@ use crate::{
     quic::Tier,
 };
 
-/// One within the EEA, and one with an adequacy decision.
+/// The two cities: one within the EEA, and one in a country with an adequacy decision.
 const SITES: [Site; 2] = [
     Site { has_partner: true, ..Site::ALONE },
     Site { number: 1, name: "manchester", country: "GB", has_partner: true },
 ];
 
-/// Mean times between two questions, two changes by administrators, and two changes of the border.
+/// Mean times between two requests, two changes by administrators, and two changes of the border.
 const ASK_EVERY_MS: u64 = 120;
 const CHANGE_EVERY_MS: u64 = 800;
 const BORDER_EVERY_MS: u64 = 6_000;
 /// Mean time until the next treaty is offered. Only a new one changes the terms, or follows one that was left.
 const SIGN_EVERY_MS: u64 = 3_000;
-/// What is possible succeeds within this: a leader dials every 30 s, and one attempt may just have failed.
+/// Time limit for a request that can succeed: a leader dials every 30 s, and one attempt may just have failed.
 const PATIENCE_MS: u64 = 90_000;
-/// A city that is whole takes a write within this, an election included.
+/// Time limit for a write in a healthy city, including an election.
 const WRITE_MS: u64 = 10_000;
 /// Long enough for all servers to know of a resumed treaty, and too short for a link to time out.
 const SPREAD_MS: u64 = 2_000;
@@ -78,14 +78,14 @@ pub struct Federation {
     net: SharedNet,
     rng: SplitMix,
     pending: Vec<Pending>,
-    /// Requests to the other city, by their end.
+    /// Counts of requests to the other city, by outcome.
     answered: u64,
     refused: u64,
     repeated: u64,
 }
 
 impl Federation {
-    /// Its servers keep their keys in the directory `scratch`.
+    /// Creates both cities, whose servers store their keys in the directory `scratch`.
     pub fn new(settings: &Settings, scratch: &Path) -> Self {
         let mut rng = SplitMix::new(settings.seed);
         let drawn = Options::draw(&mut rng);
@@ -94,7 +94,7 @@ impl Federation {
         let Faults { crash, power, pause, partition, cut, disk_stall, isolate, restart, .. } = drawn.faults;
         let options = Options {
             nodes: settings.nodes.unwrap_or(3),
-            // A question needs both cities: with as many faults as one alone has, few would be answered.
+            // A request needs both cities: at a single city's fault rate, few would be answered.
             fault_every_ms: 3 * drawn.fault_every_ms,
             faults: Faults {
                 crash,
@@ -132,7 +132,7 @@ impl Federation {
         }
     }
 
-    /// The whole run.
+    /// Runs all phases of the simulation.
     pub fn run(&mut self) -> Verdict {
         let violation = self.phases().err();
         let net = self.net.lock();
@@ -157,7 +157,7 @@ impl Federation {
             signed.push(self.sign(offer)?);
         }
         self.troubles(&signed)?;
-        // The files from before are outdated.
+        // The earlier treaty files are outdated, so sign a new treaty.
         self.sign(Order::offer(SITES[1].name, &requests::QUESTIONS, "special"))?;
         for city in 0..2 {
             self.insist((city, 0), &Order::resume(SITES[1 - city].name))?;
@@ -189,7 +189,7 @@ impl Federation {
         Ok(())
     }
 
-    /// Both administrators sign; gives the text that both keep.
+    /// Has both administrators sign a treaty, and returns the signed document.
     fn sign(&mut self, offer: Order) -> Result<Value, Violation> {
         let offered = self.insist((0, 0), &offer)?.field("document");
         let signed = self.insist((1, 0), &Order::accept(&offered))?.field("document");
@@ -241,7 +241,7 @@ impl Federation {
         Ok(accept.map(|accept| (step + 1, self.begin((1 - step, 0), accept))))
     }
 
-    /// Every server takes a write at the end of a cut, and says which city it is that does not answer.
+    /// Checks that at the end of a partition every server accepts a write, and names the unreachable city.
     fn live_apart(&mut self) -> Result<(), Violation> {
         self.cut([true; 2]);
         let for_ms = *self.rng.pick(&[0, 5_000, 40_000]);
@@ -258,7 +258,7 @@ impl Federation {
         Ok(())
     }
 
-    /// The first answer that a server gets has all that was written meanwhile.
+    /// Checks that each server's first response from the other city includes all writes made during the partition.
     fn catch_up(&mut self) -> Result<(), Violation> {
         for server in self.servers() {
             let reply = self.insist(server, &projects_abroad(server.0))?;
@@ -278,7 +278,7 @@ impl Federation {
         }
     }
 
-    /// From the moment at which a suspension is acknowledged, nobody is answered, in either direction.
+    /// Checks that no request succeeds in either direction once a suspension is acknowledged.
     fn suspend_and_resume(&mut self) -> Result<(), Violation> {
         let (city, at) = self.any_server();
         let other = SITES[1 - city].name;
@@ -298,7 +298,7 @@ impl Federation {
             city.kill(at);
         }
         self.wait(SPREAD_MS)?;
-        // Who cannot dial has to wait until the other city's leader does.
+        // A city that cannot dial must wait until the other city's leader does.
         let waits =
             self.net.lock().border.as_ref().and_then(|border| border.behind_firewall).map(|city| 1 - city);
         for server in self.servers() {
@@ -322,7 +322,7 @@ fn written_by(server: Server) -> String {
     format!("{}-{}", SITES[server.0].name, server.1)
 }
 
-/// Time, and requests in it.
+/// Advancing time and sending requests.
 impl Federation {
     fn now_us(&self) -> u64 {
         self.cities[0].now_us()
@@ -336,7 +336,7 @@ impl Federation {
         (self.rng.below(2) as usize, self.rng.below(self.cities[0].hosts.len() as u64) as usize)
     }
 
-    /// Those that run.
+    /// The running servers of both cities.
     fn servers(&self) -> Vec<Server> {
         let all = (0..2).flat_map(|city| (0..self.cities[city].hosts.len()).map(move |at| (city, at)));
         all.filter(|(city, at)| self.cities[*city].hosts[*at].is_running()).collect()
@@ -352,7 +352,7 @@ impl Federation {
         self.net.lock().border.as_mut().expect("two cities have one").is_cut = is_cut;
     }
 
-    /// One window of both cities.
+    /// Advances both cities by one window.
     fn tick(&mut self) -> Result<(), Violation> {
         for (city, history) in self.cities.iter_mut().zip(&mut self.histories) {
             city.tick()?;
@@ -392,7 +392,7 @@ impl Federation {
         Pending { server, order, asked_us: self.now_us(), reply }
     }
 
-    /// The reply, judged, once there is one.
+    /// Checks and returns the reply, if it has arrived.
     fn poll(&mut self, pending: &mut Pending) -> Result<Option<Reply>, Violation> {
         let Pending { server: (city, at), order, asked_us, reply } = pending;
         let asked = || format!("{} {}, asked at {} ms", order.method, order.path, *asked_us / 1000);
@@ -432,7 +432,7 @@ impl Federation {
         }
     }
 
-    /// Asks until it succeeds.
+    /// Retries a request until it succeeds.
     fn insist(&mut self, server: Server, order: &Order) -> Result<Reply, Violation> {
         self.insist_for(PATIENCE_MS, server, order)
     }

@@ -19,21 +19,21 @@ pub(super) const PROJECT: &str = "health";
 pub(super) const PUBLIC_IMAGE: &str = "atlas";
 pub(super) const PRIVATE_IMAGE: &str = "scans";
 
-/// What simulated treaties name. The simulated cities publish no applications.
+/// The kinds of request that simulated treaties permit. The simulated cities publish no applications.
 pub(super) const QUESTIONS: [Question; 4] =
     [Question::Status, Question::Nodes, Question::Images, Question::Projects];
 
 const CLASSES: [&str; 4] = ["public", "internal", "personal", "special"];
-/// Several datagrams.
+/// Size of a test image, which needs several datagrams.
 const IMAGE_BYTES: usize = 5_000;
 
-/// What a successful answer takes out of the other city.
+/// The data that a successful response transfers from the other city.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
     Answer(Question),
     /// Bytes of the public image.
     Image,
-    /// What no treaty can name.
+    /// Data that no treaty can permit.
     Closed,
 }
 
@@ -43,11 +43,11 @@ pub(super) struct Order {
     pub method: Method,
     pub path: String,
     body: String,
-    /// The city that it is passed on to.
+    /// The city to which the request is forwarded.
     city: Option<&'static str>,
-    /// A repeated order is the same request.
+    /// The idempotency key, which retries share.
     key: Uuid,
-    /// None: it concerns the own city alone.
+    /// The data transferred between the cities; `None` for a local request.
     pub flow: Option<Flow>,
 }
 
@@ -62,7 +62,7 @@ impl Reply {
         serde_json::from_str::<Value>(&self.text).unwrap_or_default()[name].clone()
     }
 
-    /// Whether it tells of something with this name.
+    /// Whether the reply contains a resource with this name.
     pub fn names(&self, name: &str) -> bool {
         self.text.contains(&format!("\"name\":\"{name}\""))
     }
@@ -72,7 +72,7 @@ fn contents(city: &str, image: &str) -> String {
     format!("{image} of {city}. ").chars().cycle().take(IMAGE_BYTES).collect()
 }
 
-/// Of an image, and of its only chunk.
+/// The digest of an image, which is also that of its only chunk.
 pub(super) fn digest(city: &str, image: &str) -> String {
     format!("{:x}", Sha256::digest(contents(city, image)))
 }
@@ -121,7 +121,7 @@ impl Order {
         Self { body: json!({ "suspended": false }).to_string(), ..Self::suspend(city) }
     }
 
-    /// The project has all classes up to this one of [`CLASSES`].
+    /// Builds a request that gives the project the data classes up to index `most` of [`CLASSES`].
     fn rules(most: usize, policy: &[&str]) -> Self {
         let body = json!({ "classes": CLASSES[..=most], "policy": policy });
         Self::new(Method::PUT, format!("/v1/projects/{PROJECT}/data-rules"), body)
@@ -148,7 +148,7 @@ impl Order {
         Self::offer(city, &named, rng.pick::<&str>(&CLASSES))
     }
 
-    /// What an administrator changes, about the other city and its country. `signed`: treaties that both have signed.
+    /// Draws an administrator's change concerning the other city or its country. `signed`: treaties that both have signed.
     pub fn draw_change(rng: &mut SplitMix, city: &str, country: &str, signed: &[Value]) -> Self {
         let policies =
             ["public:home", "internal:home,eea", "public:home,eea,adequacy", "personal:home", "public:PT,GB"];

@@ -13,7 +13,7 @@ use super::{CELLS, HeadRig, NODES};
 pub(super) struct Files {
     pub(super) proof: Proof,
     backup: ([u64; CELLS], Mark),
-    /// It lost data, and no head has marked it since.
+    /// The replica lost data, and no head has marked it since.
     is_damaged: bool,
 }
 
@@ -57,7 +57,7 @@ impl HeadRig {
 
     /// Starting with equal replicas, one loses acknowledged writes. It may be stale by then, and the head may be lost too.
     pub(super) fn damage_and_recover(&mut self) {
-        // The city hears of none of these marks.
+        // None of these marks is reported to the city.
         for _ in 0..120 {
             match self.draw(10) {
                 0 => self.tick(),
@@ -96,7 +96,7 @@ impl HeadRig {
         let pending =
             self.asked.values().map(|(command, bytes)| (*command, bytes.first().copied().unwrap_or(0)));
         let mut pending: Vec<(Command, u64)> = pending.collect();
-        // One that never began adds nothing, and leaves what is known.
+        // If this guest never started, keep the previous guest's unanswered requests.
         pending.extend(self.unanswered.take().unwrap_or_default());
         self.unanswered = Some(pending);
         let awaits_all = self.has_invisible_damage();
@@ -110,7 +110,7 @@ impl HeadRig {
         self.core.order(&self.city);
     }
 
-    /// One replica at a time, and only while another one is in sync.
+    /// Damages one replica at a time, and only while another one is in sync.
     pub(super) fn damage_replica(&mut self) {
         let nodes: Vec<NodeId> = self.disks.keys().copied().collect();
         let node = nodes[self.draw(nodes.len())];

@@ -138,14 +138,14 @@ impl Boot {
     }
 }
 
-/// Nobody joins by it.
+/// A placeholder: no simulated server joins with this hint.
 fn join_hint() -> JoinHint {
     JoinHint { ca_fingerprint: [0; 32], mesh_address: ([127, 0, 0, 1], 7600).into() }
 }
 
-/// Serves other cities from now on; gives the API of the local socket.
+/// Starts serving other cities, and returns the API of the local socket.
 fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, mesh: Mesh) -> Router {
-    // Nobody logs in.
+    // Use the minimum cost, because no user logs in.
     let password_cost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
     let api = Api::new(cluster, Options { password_cost, ..Options::default() });
     // A process builds its table of routes once. On this thread, that would shift the hash keys of its first seed alone.

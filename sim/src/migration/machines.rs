@@ -17,9 +17,9 @@ use super::{IMAGE, VM};
 #[derive(Debug, Clone)]
 struct Guest {
     fact: VmFact,
-    /// Counts starts. A migration keeps it.
+    /// The guest's boot number, which a migration preserves.
     boot: u64,
-    /// None: it has not read its disk yet.
+    /// The last write in the guest's memory; `None` until it has read its disk.
     memory: Option<u64>,
     is_whole: bool,
 }
@@ -29,9 +29,9 @@ struct Head {
     order: EnsureHead,
     ended: Option<HeadRun>,
     has_opened: bool,
-    /// Only a note of its epoch is left, so that it never runs again.
+    /// Only a record of the head's epoch is left, so that the head never runs again.
     is_removed: bool,
-    /// Stale replicas that it has resynced under this revision, and writes to.
+    /// Stale replicas that the head has resynced under this revision, and writes to.
     level: BTreeSet<NodeId>,
 }
 
@@ -63,9 +63,9 @@ pub(super) struct Machine {
     replica: Option<Replica>,
     offer: Option<Epoch>,
     sending: Option<(SendVm, Stage)>,
-    /// In the memory of `scpd`.
+    /// The last migration's outcome, which exists only in `scpd`'s memory.
     outcome: Option<MigrationFact>,
-    /// On disk.
+    /// The epoch of the last attempt to send the guest, which is stored on disk.
     sent_in: Option<Epoch>,
 }
 
@@ -117,7 +117,7 @@ impl Machine {
         }
     }
 
-    /// A source that was paused for the last pass stays so.
+    /// Kills `scpd`. A source guest that was paused for the last pass stays paused.
     pub(super) fn end_scpd(&mut self) {
         (self.sending, self.outcome) = (None, None);
         self.events.clear();
@@ -177,7 +177,7 @@ impl Machines {
             .collect()
     }
 
-    /// None: the op is fenced.
+    /// Executes an op. Returns `None` if it is fenced.
     pub(super) fn carry_out(&mut self, me: NodeId, op: &Op) -> Option<Vec<Fact>> {
         match op {
             Op::EnsureImage(_) | Op::RemoveImage { .. } => Some(vec![Fact::ImageHeld { image: IMAGE }]),
@@ -280,7 +280,7 @@ impl Machines {
         self.on(me).end_sending(MigrationRun::Failed("the stream was cut".into()));
     }
 
-    /// The next step of what this node sends.
+    /// Advances this node's outgoing migration by one step.
     pub(super) fn transfer(&mut self, me: NodeId) {
         let Some((send, stage)) = self.on(me).sending else { return };
         let is_active = |guest: &Guest| matches!(guest.fact.run, RunState::Running | RunState::Paused);

@@ -41,7 +41,7 @@ const ROUNDS_MAX: usize = 400;
 /// The process of a node.
 struct Scpd {
     agent: Agent,
-    /// How many states of the history it has reached.
+    /// Number of states of the history that this node has applied.
     applied: usize,
     ops: Vec<Op>,
     reports: Vec<Report>,
@@ -54,14 +54,14 @@ struct MigrationRig {
     history: Vec<State>,
     nodes: BTreeMap<NodeId, Scpd>,
     machines: Machines,
-    /// Off, or frozen or cut off while its guests run on. There is one at most, so the city has a quorum.
+    /// The node that is off, or frozen or cut off while its guests keep running. With at most one, the city has a quorum.
     away: Option<NodeId>,
     /// Reports about migrations, which may be committed again at any time.
     earlier: Vec<ReportBatch>,
     cuts_streams: bool,
 }
 
-/// Plays one seed, and returns how many migrations were completed.
+/// Runs one seed, and returns how many migrations were completed.
 pub fn run(seed: u64) -> Result<u64, Violation> {
     let mut rig = MigrationRig::new(seed);
     let played = rig.play();
@@ -149,7 +149,7 @@ impl MigrationRig {
         result
     }
 
-    /// A refusal is one of the outcomes.
+    /// Proposes a command, and ignores a refusal.
     fn ask(&mut self, command: Command) {
         let _ = self.propose(Actor::Local(self.leader()), command);
     }
@@ -309,7 +309,7 @@ impl MigrationRig {
         }
     }
 
-    /// Everything that can take a step takes one, until the condition holds.
+    /// Steps all components until the condition holds.
     fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), String> {
         for _ in 0..ROUNDS_MAX {
             self.now = self.now.plus_ms(ROUND_MS);
@@ -367,7 +367,7 @@ impl MigrationRig {
             self.until("the VM runs and writes", |rig| {
                 rig.is_at_rest() && rig.machines.acknowledged > before + 3
             })?;
-            // Earlier failures are forgotten by then.
+            // Advance the time until earlier migration failures are forgotten.
             self.now = self.now.plus_ms(scp_model::migration::FAILURES_REMEMBERED_MS);
         }
         Ok(())

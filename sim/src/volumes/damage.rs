@@ -8,7 +8,7 @@ use super::Volumes;
 use crate::entropy::SplitMix;
 
 impl Volumes {
-    /// Damages one replica of a server that is off, if its volume has an intact one in sync elsewhere. Says what happened.
+    /// Damages a replica on a server that is off, if its volume has an intact one in sync elsewhere. Returns a description.
     pub fn damage(&self, me: NodeId, rng: &mut SplitMix) -> Option<String> {
         let things = &mut *self.things();
         let survives = things.statuses.iter().filter(|(volume, status)| {

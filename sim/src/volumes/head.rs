@@ -17,7 +17,7 @@ use super::Copy;
 use crate::stalls::{Process, Stalls};
 
 const BLOCK: Range = Range { from: 0, to: BLOCK_BYTES };
-/// A replica is backed up at one of so many marks.
+/// A replica is backed up once in this many marks.
 const BACKUP_EVERY: u64 = 32;
 
 type Copies = BTreeMap<(NodeId, ResourceId), Copy>;
@@ -35,7 +35,7 @@ pub(super) struct Head {
     stalls: Stalls,
     delayed: Vec<Request>,
     pub(super) order: EnsureHead,
-    /// How it ended; none: it has not.
+    /// How the head ended; `None` while it runs.
     pub(super) ended: Option<HeadRun>,
     core: Core,
     /// The connected replicas, each with the start of its process that the connection leads to.
@@ -46,7 +46,7 @@ pub(super) struct Head {
     /// The number of the guest's last write, once the guest has started.
     writes: Option<u64>,
     unanswered: Option<Ticket>,
-    /// Only its first mark is reported, so that the city can come to rest.
+    /// The reported mark. A head reports only its first, so that the city can settle.
     reported: Mark,
 }
 
@@ -72,7 +72,7 @@ impl Head {
         self.writes.is_some() && self.ended.is_none()
     }
 
-    /// Whether it has admitted this start of a replica as in sync.
+    /// Whether the head has admitted this start of a replica as in sync.
     pub(super) fn uses(&self, node: NodeId, start: u64) -> bool {
         let is_in_sync = self.order.replicas.get(&node).is_some_and(|replica| replica.is_in_sync);
         let is_linked = self.ended.is_none() && self.links.get(&node) == Some(&start);
@@ -92,7 +92,7 @@ impl Head {
         }
     }
 
-    /// Connects, resyncs, and lets the guest write once. An error is a broken promise.
+    /// Connects, resyncs, and lets the guest write once. An error is a violated invariant.
     pub(super) fn run(&mut self, copies: &mut Copies, acknowledged: &mut u64) -> Result<(), String> {
         self.connect(copies);
         std::mem::take(&mut self.delayed).into_iter().for_each(|request| self.send(copies, request));

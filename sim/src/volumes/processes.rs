@@ -6,7 +6,7 @@ use super::Volumes;
 use crate::stalls::Process;
 
 impl Volumes {
-    /// Those that run.
+    /// The running heads and storage daemons of a server.
     pub fn processes_on(&self, me: NodeId) -> Vec<Process> {
         let things = self.things();
         let heads = things.heads.iter().filter(|((node, _), head)| *node == me && head.ended.is_none());

@@ -1,4 +1,4 @@
-//! A client's request, and how the node that is asked carries it out.
+//! A client's request, and its execution on the receiving node.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -21,23 +21,23 @@ pub enum What {
     ReadRegister(ProjectId),
 }
 
-/// What came back.
+/// The outcome of a request.
 #[derive(Debug, Clone)]
 pub enum Outcome {
     Answered(Answer),
     Read(Option<u64>),
-    /// Not all servers can read it yet: nothing was written.
+    /// Not all servers can read the command yet, so nothing was written.
     TooEarly,
-    /// Unknown: repeated by the client.
+    /// The outcome is unknown, and the client retries.
     Failed(String),
 }
 
-/// A request that came back.
+/// A completed request.
 #[derive(Debug, Clone)]
 pub struct Done {
     pub task: Task,
     pub outcome: Outcome,
-    /// When, in the city's time.
+    /// The completion time, in the city's time.
     pub at_us: u64,
 }
 
@@ -55,7 +55,7 @@ impl Outcomes {
     }
 }
 
-/// What a request needs of the server that is asked.
+/// The handles that a request needs on the receiving server.
 pub struct Asked {
     pub cluster: Arc<dyn Cluster>,
     pub time: Arc<HostTime>,
@@ -76,14 +76,14 @@ pub async fn carry_out(Asked { cluster, time, world }: Asked, task: Task, outcom
                 Command::CreateImage(create) => Some((create.id, &mut create.held_by)),
                 Command::CreateArchive(create) => Some((create.id, &mut create.held_by)),
                 Command::AddDisk(add) => {
-                    // Its node has formatted it before that is proposed.
+                    // A node formats a disk before its addition is proposed.
                     world.plug(add);
                     None
                 }
                 _ => None,
             };
             if let Some((id, held_by)) = image {
-                // Its bytes come with the request, to whoever is asked, and are there before it is proposed.
+                // The receiving node stores an image's bytes before the image is proposed.
                 world.hold(id);
                 *held_by = cluster.node();
             }

@@ -1,4 +1,4 @@
-//! `docs/reference/scpd.md` matches the command line of `scpd`.
+//! Tests that `docs/reference/scpd.md` matches the command line of `scpd`.
 
 #[path = "../../cli/tests/reference/render.rs"]
 mod render;

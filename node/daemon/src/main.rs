@@ -71,7 +71,7 @@ fn main() -> Result<ExitCode> {
         clap_mangen::Man::new(Flags::command()).section("8").render(&mut std::io::stdout())?;
         return Ok(ExitCode::SUCCESS);
     }
-    // The notices of the console's third-party code, for packages.
+    // Prints the license notices of the console's third-party code, for packaging.
     if arguments == ["licenses"] {
         print!("{}", CONSOLE.licenses);
         return Ok(ExitCode::SUCCESS);

@@ -1,4 +1,4 @@
-//! The program as it is built. This test has the name of `scp-node`'s, so `--workspace --test scpd` builds the program for both.
+//! Tests the built binary. Named like `scp-node`'s test, so that `--workspace --test scpd` builds the binary for both.
 
 use std::process::Command;
 

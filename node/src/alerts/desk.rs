@@ -129,7 +129,7 @@ mod tests {
         serde_json::from_value(status).expect("a status")
     }
 
-    /// One who is told, and what the city remembers of it.
+    /// A recipient of alerts, with the deliveries that the state records for it.
     struct Reader {
         desk: Desk,
         told: BTreeMap<String, Told>,
@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(reader.hears(&bad, 29), []);
         assert_eq!(reader.hears(&bad, 30), [(NoticeEvent::Begun, "full:n2".into())]);
         assert_eq!(reader.hears(&bad, 500), []);
-        // Another node leads: it remembers nothing but what the city does.
+        // Simulate a new leader, which knows only what the state records.
         reader.desk = Desk::new(30 * SECOND);
         assert_eq!(reader.hears(&bad, 600), []);
         assert_eq!(reader.hears(&bad, 700), []);

@@ -1,4 +1,4 @@
-//! Links all entries again, from file to file, up to the head in the city's state.
+//! Verifies the audit log's hash chain across all files, up to the head in the city's state.
 
 use std::{io, path::Path};
 

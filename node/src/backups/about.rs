@@ -1,4 +1,4 @@
-//! How a snapshot describes itself. The tags, the paths and the JSON are stored formats.
+//! The metadata and layout of a restic snapshot. The tags, the paths and the JSON are stored formats.
 //!
 //! | item | files beside `manifest.json` |
 //! |---|---|
@@ -20,9 +20,9 @@ use scp_model::{
 use serde::{Deserialize, Serialize};
 
 pub const SETTINGS: &str = scp_model::saved::SETTINGS_FILE;
-/// The state, in the format of [`crate::backup::write`].
+/// File with the city's state, in the format of [`crate::backup::write`].
 pub const STATE: &str = "state.backup";
-/// An array of [`ProjectPassword`].
+/// File with a JSON array of [`ProjectPassword`].
 pub const PASSWORDS: &str = "passwords.json";
 pub const AUDIT: &str = "audit";
 pub const FIRMWARE: &str = "firmware";

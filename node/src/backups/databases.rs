@@ -1,4 +1,4 @@
-//! Saves the chains of a database. An archive that has stopped is sent as far as it reaches, and the item then fails.
+//! Saves a database's full backups and logs. If archiving has stopped, sends what exists and then reports a failure.
 
 use std::{io, sync::Arc};
 

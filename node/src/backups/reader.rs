@@ -1,4 +1,4 @@
-//! Gives the steps of restores the contents of backups, and this node's drivers.
+//! Gives restore operations access to the contents of backups and to this node's drivers.
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 

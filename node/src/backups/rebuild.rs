@@ -1,4 +1,4 @@
-//! What a target needs for the rebuild of its city: the sealed password beforehand, and the revival of its files afterwards.
+//! Support for rebuilding a city from a target: stores the encrypted password beforehand, and undeletes files afterwards.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 

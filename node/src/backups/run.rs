@@ -145,7 +145,7 @@ impl Saver<'_> {
         parent.filter(|_| self.ticket.is_none_or(|it| !it.rereads)).map(|it| it.snapshot)
     }
 
-    /// A tree with the description and the item's settings.
+    /// Builds a file tree with the backup's description and the item's settings.
     pub(super) async fn tree(&self, state: &State, about: &About) -> Result<Tree> {
         let mut tree = Tree::new(serde_json::to_value(about)?);
         if self.item != Subject::City {

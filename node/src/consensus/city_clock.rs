@@ -295,7 +295,7 @@ mod tests {
         assert_eq!(agreed(vec![0, -2 * DAY, 4 - 2 * DAY], 0), 4 - 2 * DAY, "this one is");
         assert_eq!(agreed(vec![0, 2 * DAY, 2 * DAY], 0), 2 * DAY, "this one is behind");
         assert_eq!(agreed(vec![0, -4_000, -9_000], 0), 0, "all are good");
-        // The city's time was carried along once; most clocks say so.
+        // A wrong clock once advanced the city's time. The majority of the clocks overrules it.
         assert_eq!(agreed(vec![0, 10, 2 * DAY], 2 * DAY), 0);
     }
 

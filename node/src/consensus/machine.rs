@@ -266,7 +266,7 @@ mod tests {
 
     use super::*;
 
-    /// Keypairs whose snapshot has so many frames and more.
+    /// Builds a state with enough keypairs for a snapshot of at least `frames` frames.
     fn large(frames: usize) -> State {
         let (department, project, at) = (DepartmentId::from_u128(1), ProjectId::from_u128(2), Timestamp(1));
         let name = |text: String| Name::new(text).expect("letters, digits and dashes are a name");

@@ -158,7 +158,7 @@ impl Service for TreatyLinks {
 impl Cities {
     /// Starts serving and querying other cities.
     pub fn open(&self, mesh: Mesh, proposer: Proposer, router: Router) {
-        // Each is set only once in the life of a member.
+        // Ignore the results: each cell is set only once in the life of a member.
         let _ = (self.mesh.set(mesh), self.proposer.set(proposer));
         self.router.store(Some(Arc::new(router)));
     }

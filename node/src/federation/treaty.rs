@@ -144,7 +144,7 @@ mod tests {
         let here = accept(&there.treaty.document, None, &agueda.signer()).expect("it is good");
         assert_eq!((here.name.as_str(), here.treaty.city), ("valladolid", valladolid.id));
         assert_eq!(here.treaty.document, there.treaty.document);
-        // As mail programs and editors of Windows leave it.
+        // Add a BOM, trailing spaces and CRLF, as mail clients and Windows editors do.
         let mailed = format!("\u{feff}{}\r\n\r\n", there.treaty.document.replace('\n', " \r\n"));
         assert_eq!(accept(&mailed, None, &agueda.signer()), Ok(here));
     }
@@ -162,7 +162,7 @@ mod tests {
             let changed = signed.replacen(from, to, 1);
             assert!(matches!(refused(&changed), TreatyError::Signature { .. }), "{to}");
         }
-        // A comment is read by people, too.
+        // People read the treaty's comments too, so the signature must cover them.
         let comment = signed.replacen("Nobody\n# changes anything", "Everybody\n# changes anything", 1);
         assert!(comment != signed, "the sentence is there");
         assert!(matches!(refused(&comment), TreatyError::Changed { line: 3, .. }));
@@ -171,7 +171,7 @@ mod tests {
         let stranger = Signatory::new("manchester");
         let refused = accept(&signed, Some("x"), &stranger.signer()).expect_err("it is between others");
         assert!(matches!(refused, TreatyError::NotOurs(..)), "{refused}");
-        // Another authority under the same name is another city.
+        // A city with the same name but another CA is a different city.
         let other = Signatory::new("valladolid");
         let refused = accept(&signed, Some("x"), &other.signer()).expect_err("it is between others");
         assert!(matches!(refused, TreatyError::NotOurs(..)), "{refused}");

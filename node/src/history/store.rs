@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     const NODE: Object = Object::Node(NodeId(1));
-    /// The start of a step of every range.
+    /// A time that is on a step boundary in every range.
     const START_S: u64 = 1_800_000_000;
 
     fn store() -> (tempfile::TempDir, Store) {

@@ -100,7 +100,7 @@ impl Service for DirectoryMark {
 mod tests {
     use super::*;
 
-    /// As `cp -a`, into a new directory or over one that is there.
+    /// Copies like `cp -a`, into a new or an existing directory.
     fn copy(from: &Path, to: &Path) {
         fs::create_dir_all(to).expect("a directory");
         fs::copy(from.join(FILE), to.join(FILE)).expect("it is copied");
@@ -117,7 +117,7 @@ mod tests {
 
         copy(&original, &backup);
         assert!(is_copy(&backup).expect("it is read"));
-        // Put back over what was rewritten since then.
+        // Restore the copy over an original whose marker has since been rewritten.
         renew(&original).expect("it is written");
         copy(&backup, &original);
         assert!(is_copy(&original).expect("it is read"));

@@ -59,7 +59,7 @@ pub trait Measure: Send + Sync {
     async fn measure(&mut self) -> Measured;
 }
 
-/// A server whose values never change.
+/// Constant measurements, for a server whose values never change.
 #[async_trait]
 impl Measure for Measured {
     async fn measure(&mut self) -> Measured {

@@ -41,7 +41,7 @@ impl Service for ImageScrub {
     }
 }
 
-/// [`ImageScrub`], followed by the unpacked copies that the clones of qcow2 images read.
+/// Runs [`ImageScrub`], then checks the unpacked copies that the clones of qcow2 images read.
 pub(crate) struct ImageAndCopyScrub(pub(crate) ImageScrub, pub(crate) Option<Arc<scp_volume::Volumes>>);
 
 impl Service for ImageAndCopyScrub {

@@ -27,7 +27,7 @@ pub(crate) async fn step(request: &UpgradePackages) -> Result<Status, String> {
 async fn run(request: &UpgradePackages) -> io::Result<Status> {
     let mut script = RUNNING_SCRIPT;
     if matches!(request.step, Step::Prepare | Step::PrepareOffline) {
-        // A package would not replace any other program. This also keeps test cities away from their machine's packages.
+        // Only the packaged binary can be upgraded. This check also keeps test cities from changing their host's packages.
         let own = std::env::current_exe()?.display().to_string();
         if own.trim_end_matches(" (deleted)") != "/usr/bin/scpd" {
             return Err(io::Error::other(format!("it runs {own}, which is not from the package scpd")));
@@ -35,7 +35,7 @@ async fn run(request: &UpgradePackages) -> io::Result<Status> {
         file::replace(Path::new(PROXY_SETTINGS), proxy_settings().await?.as_bytes())?;
         script = PACKAGED_SCRIPT;
     }
-    // Through bash, because /var can be mounted with noexec.
+    // Run the script through bash, because /var can be mounted with noexec.
     let mut command = Command::new("bash");
     command.arg(script).args(json!(request.step).as_str()).arg(request.operation.to_string());
     let output = program::output(&mut command, Limit::PROGRESS).await?;

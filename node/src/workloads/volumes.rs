@@ -1,4 +1,4 @@
-//! Looks after the processes of volumes between the agent's orders: those that ended or hang, and heads from before an upgrade.
+//! Supervises volume processes between the agent's ops: replaces those that exited or hang, and heads from before an upgrade.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::site::{Server, Site, ask_locally, cluster, eventually};
 
-/// Starts it on the same disk, at the address of another number.
+/// Starts the server with its existing data, at the address for `number`.
 async fn moves(site: &Site, server: &mut Server, number: u8) {
     let elsewhere = site.config(number, &tempfile::tempdir().expect("a temporary directory"));
     server.config.mesh_address = elsewhere.mesh_address;
@@ -16,7 +16,7 @@ async fn moves(site: &Site, server: &mut Server, number: u8) {
     server.daemon = Arc::new(Daemon::start(server.config.clone()).await.expect("it starts"));
 }
 
-/// Whether the city agrees, and has every server where it is.
+/// Whether the city has a quorum and knows every server's current address.
 async fn is_whole(servers: &[Server]) -> bool {
     let Ok(read) = cluster(&servers[0]).read(Consistency::Linearizable).await else { return false };
     let known = |server: &Server| {

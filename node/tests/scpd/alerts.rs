@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use crate::site::{Server, Site, cluster, eventually, id, name, start_again};
 
-/// What a hook got, and how many requests it refuses before it takes any.
+/// A mock webhook: the notices that it received, and how many requests it refuses first.
 #[derive(Clone, Default)]
 struct Hook {
     taken: Arc<Mutex<Vec<Notice>>>,
@@ -45,7 +45,7 @@ impl Hook {
         address
     }
 
-    /// How often each thing was told.
+    /// Counts how often each notice was delivered.
     fn counts(&self) -> BTreeMap<(String, bool), usize> {
         let mut counts = BTreeMap::new();
         for notice in &*self.taken.lock().expect("no panic") {
@@ -62,7 +62,7 @@ impl Hook {
 async fn add_alert(server: &Server, called: &str, address: String) {
     let spec = Spec::Alert(Alert { address, relay: None, told: BTreeMap::new() });
     let create = CreateResource { id: ResourceId(Uuid::new_v4()), name: name(called), project: None, spec };
-    // The city has to notice first that all its servers know what an alert is.
+    // Retry until the city's format level supports alerts.
     eventually("the alert is added", async || {
         let command = Command::CreateResource(Box::new(create.clone()));
         let cluster = cluster(server);
@@ -77,7 +77,7 @@ async fn add_alert(server: &Server, called: &str, address: String) {
     .await;
 }
 
-/// A program that takes mail like `sendmail`, and keeps it in a file that all servers share.
+/// Installs a fake `sendmail` that appends mail to a file shared by all servers.
 fn mailbox(servers: &[Server]) -> PathBuf {
     let path = servers[0].config.sendmail.with_file_name("mailbox");
     for server in servers {
@@ -108,7 +108,7 @@ async fn a_warning_and_its_end_arrive_once_each_although_the_leader_is_what_was_
     eventually("its return is told", async || hook.got(&warning, NoticeEvent::Ended)).await;
 
     assert_eq!(hook.counts().into_iter().filter(|(_, count)| *count > 1).collect::<Vec<_>>(), []);
-    // What is told is what was seen first: that it does not answer, or that it is down.
+    // The mail reports whichever was detected first: that the node does not answer, or that it is down.
     let subjects = |kind: &str| {
         let text = std::fs::read_to_string(&mailbox).unwrap_or_default();
         let beginning = format!("Subject: [agueda] {kind}: ");
@@ -148,7 +148,7 @@ async fn a_server_that_is_left_alone_never_says_healthy_and_tells_it_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_hangs_or_refuses_is_named_and_holds_up_nobody() {
     let servers = Site::new().city(1).await;
-    // It takes connections and never answers.
+    // This listener accepts connections and never answers.
     let hanging = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let hook = Hook::default();
     let address = hook.listen().await;

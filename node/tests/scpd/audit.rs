@@ -25,7 +25,7 @@ const ENTRIES: u64 = 12;
 /// The index of the entry that starts another file.
 const SECOND_FILE: u64 = 30;
 
-/// A state, and the audit log of how it came to be.
+/// A state, with the audit log of the commands that produced it.
 struct Node {
     dir: TempDir,
     archive: Archive,
@@ -39,7 +39,7 @@ impl Node {
         Self { dir, archive, state: State { level: Level::RESOURCES, ..State::default() } }
     }
 
-    /// The same disk, from the log's first entry on.
+    /// Simulates a restart: reopens the audit files, and replays the log from its first entry.
     fn restarted(self) -> Self {
         self.archive.synced();
         let (last, dir) = (self.state.index, self.dir);
@@ -79,7 +79,7 @@ impl Node {
         self.archive.search(&search, self.state.time).expect("the files are read")
     }
 
-    /// The frames of the oldest file: its beginning, then its entries.
+    /// Returns the frames of the oldest file: its header, then its entries.
     fn frames(&self) -> Vec<Vec<u8>> {
         let (mut rest, mut frames) = (fs::read(self.file()).expect("it is read"), Vec::new());
         while let Ok(header) = codec::Header::parse(&rest, rest.len()) {
@@ -129,7 +129,7 @@ fn an_audit_log_that_was_cut_is_found_and_completed_from_the_citys_log() {
         node = node.restarted();
         let check = node.check();
         assert_eq!((check.entries, check.changed), (ENTRIES, vec![]), "cut to {length} bytes");
-        // What a power cut leaves where the size was written and the bytes were not.
+        // A power cut leaves zeros if the file's size was written but its data was not.
         let zeros = vec![0; whole.len() - length];
         fs::write(node.file(), [&whole[..length], &zeros].concat()).expect("it is written");
         node = node.restarted();

@@ -26,7 +26,7 @@ const PASSWORD: &str = "a password of some length";
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const PASSPHRASE: &str = "what stands on the envelope";
 
-/// A user of the city, a network, and a VM with an image and a volume.
+/// Creates a user, a network, and a VM with an image and a volume.
 async fn fill(client: &Client, dir: &Path) {
     let user = v1::UserCreate {
         full_name: String::new(),
@@ -125,7 +125,7 @@ async fn a_city_whose_servers_are_all_lost_begins_again_from_a_backup() {
 
     let further = Scpd::start(dirs[4].path(), 5).await;
     join(&further, &begun.city.join_address, &begun.city.join_token).await;
-    // One of the old servers turns up. It is no member, and alone it changes nothing.
+    // An old server comes back. It is not a member, and cannot change anything alone.
     let old = Scpd::start(dirs[1].path(), 2).await;
     let known = old.client().with_consistency(v1::Consistency::Stale);
     eventually("it knows its old city", async || known.list_nodes(v1::ListQuery::default()).await.is_ok())
@@ -138,7 +138,7 @@ async fn a_city_whose_servers_are_all_lost_begins_again_from_a_backup() {
     assert_eq!(kept_in(&dirs[0].path().join("data/backups")).len(), 1, "each server keeps some by itself");
 }
 
-/// A city with something of each kind.
+/// Returns a state that has an object of each kind.
 fn stored_city() -> State {
     let bytes = include_bytes!("../../../control/state/tests/formats/snapshot-v2.bin");
     State::from_bytes(bytes).expect("it is read")
@@ -157,7 +157,7 @@ async fn one_backup_a_day_is_kept_for_a_week_and_only_if_something_changed() {
     let mut state = stored_city();
     for day in 0..9 {
         state.index += 1;
-        // The same day again, and a day without a change.
+        // Only the first call writes a backup: the second is on the same day, and the third finds no change.
         for time in [day * 2, day * 2, day * 2 + 1] {
             state.time = Timestamp(time * DAY_MS);
             backup::keep_todays(dir.path(), &state, u64::MAX).expect("it is written");

@@ -14,24 +14,24 @@ use tokio::{
 };
 use uuid::Uuid;
 
-/// What is said of the length.
+/// The `Content-Length` that an upload declares.
 #[derive(Debug, Clone, Copy)]
 enum Length {
     True,
-    /// This header, whatever the body is.
+    /// Declares this value, regardless of the body.
     Says(&'static str),
-    /// More than is sent, by one.
+    /// Declares one byte more than is sent.
     OneMore,
-    /// Less than is sent, by one.
+    /// Declares one byte less than is sent.
     OneLess,
 }
 
-/// What comes of it.
+/// The expected outcome of an upload.
 #[derive(Debug, Clone, Copy)]
 enum Verdict {
-    /// The bytes are not taken in: the reason for programs, and a word of what is told.
+    /// The content is rejected, with this machine-readable reason and this text in the message.
     Content(&'static str, &'static str),
-    /// The request is not taken at all: its status and code.
+    /// The request is rejected, with this HTTP status and error code.
     Request(u16, &'static str),
 }
 use Length::{OneLess, OneMore, Says, True};
@@ -46,7 +46,7 @@ const HEADER: &str = "image_header_invalid";
 const FORMAT: &str = "image_format_unsupported";
 const SIZE: &str = "image_virtual_size";
 
-/// What `qemu-img` makes, by name; all of them called `.qcow2`.
+/// Directory of test images made by `qemu-img`. All have the extension `.qcow2`.
 struct Files(TempDir);
 
 impl Files {
@@ -72,14 +72,14 @@ impl Files {
         fs::read(self.0.path().join(format!("{name}.qcow2"))).expect("was just made")
     }
 
-    /// A sound image, but for these bytes.
+    /// Returns a valid image, overwritten with `bytes` at offset `at`.
     fn with<const N: usize>(&self, at: usize, bytes: [u8; N]) -> Vec<u8> {
         let mut plain = self.read("plain");
         plain[at..at + N].copy_from_slice(&bytes);
         plain
     }
 
-    /// The header is in order; the table that it points to is not. Only qemu-img sees that.
+    /// Returns an image whose valid header points to a corrupt table. Only qemu-img detects that.
     fn twisted(&self) -> Vec<u8> {
         let plain = self.read("plain");
         let table = u64::from_be_bytes(plain[40..48].try_into().expect("eight bytes"));
@@ -87,7 +87,7 @@ impl Files {
     }
 }
 
-/// A megabyte that begins with a mark.
+/// Returns a megabyte of data with `mark` at offset `at`.
 fn marked(at: usize, mark: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0; 1 << 20];
     bytes[at..at + mark.len()].copy_from_slice(mark);
@@ -157,7 +157,7 @@ fn lengths_that_lie(files: &Files) -> Vec<Case> {
     ]
 }
 
-/// A node's local cluster, as root's programs reach it.
+/// A running node, reached through its local socket.
 struct Served {
     city: Vec<Server>,
     dir: TempDir,
@@ -173,7 +173,7 @@ impl Served {
         Self { city, dir }
     }
 
-    /// Sends an upload to its end; gives the answer's status and body, if there was one.
+    /// Sends a complete upload. Returns the response's status and body, if there was a response.
     async fn upload(&self, body: &[u8], length: Length) -> Option<(u16, Value)> {
         let mut head = format!("PUT /v1/images/{}?name=debian&project=default HTTP/1.1\r\n", Uuid::new_v4());
         head += "Host: scpd\r\nConnection: close\r\nContent-Type: application/octet-stream\r\n";
@@ -186,7 +186,7 @@ impl Served {
         said.expect("a string grows");
         let talk = async {
             let mut socket = UnixStream::connect(self.dir.path().join("sock")).await.expect("it listens");
-            // What is refused at its head may be closed before its body is sent.
+            // Ignore a write error: the server may reject the headers and close before the body is sent.
             let _ = socket.write_all(&[head.as_bytes(), b"\r\n\r\n", body].concat()).await;
             if matches!(length, OneMore) {
                 socket.shutdown().await.expect("it is open");
@@ -242,7 +242,7 @@ async fn images_that_lie_are_refused_with_their_reason_and_leave_nothing() {
     }
     let read = cluster(&served.city[0]).read(Consistency::Linearizable).await.expect("it reads");
     assert!(read.state.compute.images.is_empty(), "{:?}", read.state.compute.images);
-    // Collected beside the answer, and for the one that broke off without any.
+    // Poll, because cleanup is asynchronous, and the aborted upload has no response to wait for.
     eventually("nothing is left of them", async || {
         ["chunks", "tmp", "base", "held"].iter().all(|part| files_under(&served.images().join(part)) == 0)
     })

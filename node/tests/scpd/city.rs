@@ -163,7 +163,7 @@ async fn the_only_voter_of_two_nodes_leaves_and_the_other_goes_on() {
     assert!(knows(&third, 2).await);
 }
 
-/// Leaves, and comes back at once through another.
+/// Makes `server` leave the city and immediately rejoin via `through`.
 async fn return_at_once(server: &Server, through: &Server) {
     server.daemon.leave().await.expect("leaves");
     let token = token(through).await;

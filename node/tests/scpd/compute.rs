@@ -25,7 +25,7 @@ fn city() -> NewCity {
     }
 }
 
-/// What the city knows of its only node.
+/// Returns the compute capability that the city has recorded for its only node.
 fn known(daemon: &Daemon) -> Compute {
     let state = daemon.member().expect("a member").proposer.published.state();
     state.nodes.values().next().expect("the first node").profile.compute.clone()
@@ -55,13 +55,13 @@ async fn a_hypervisor_that_appears_is_told_to_the_city_without_a_restart() {
 fn a_libvirtd_that_is_started_after_scpd_is_found() {
     in_server("compute::a_libvirtd_that_is_started_after_scpd_is_found", || {
         run("ip", &["link", "set", "lo", "up"]);
-        // Nothing of the outside's.
+        // Hide the host's `/run`.
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"]);
         tokio::runtime::Runtime::new().expect("a runtime starts").block_on(async {
             let (site, dir) = (Site::new(), tempfile::tempdir().expect("a temporary directory"));
             let mut config = site.config(1, &dir);
             fs::create_dir_all(&config.data_dir).expect("the directory is made");
-            // QEMU runs as a user of its own.
+            // QEMU runs as another user, who must be able to traverse these directories.
             for on_the_way in [dir.path(), &config.data_dir] {
                 let mode = fs::Permissions::from_mode(0o711);
                 fs::set_permissions(on_the_way, mode).expect("it is ours");

@@ -65,7 +65,7 @@ async fn start_on(server: server::Server, config: &Config) -> Daemon {
     Daemon::start_on(server, config.clone(), Arc::new(SystemClock), directory).await.expect("starts")
 }
 
-/// Takes in an image of two chunks and a half.
+/// Imports an image of two and a half chunks.
 async fn take_image(cluster: &dyn Cluster, project: ProjectId) {
     let mut disk = vec![0; CHUNK_BYTES as usize * 5 / 2];
     for (number, sector) in disk.chunks_exact_mut(512).enumerate() {
@@ -125,7 +125,7 @@ async fn a_node_whose_sled_directory_is_deleted_comes_back_whole() {
     let (driver, images) = (server.engines.driver.clone(), server.images.clone());
     let daemon = start_on(server, &config).await;
 
-    // Also a round of everything else that the agent does: it has seen what is here.
+    // Starting another VM also proves that the agent has run a round, and observed the existing one.
     let further = create_vm(&*cluster(first), project, 2).await;
     eventually("a further VM runs beside it", async || engine.running().contains_key(&further)).await;
     assert_eq!((engine.starts(vm), engine.running().get(&vm)), (1, before.get(&vm)), "it ran through");
@@ -147,7 +147,7 @@ async fn a_member_whose_log_was_deleted_does_not_start_and_says_how_it_joins_ane
     servers[2].daemon.shutdown().await;
     fs::remove_dir_all(config.data_dir.join("raft")).expect("the log was there");
     let mut why = String::new();
-    // Once the daemon before has let go of its addresses.
+    // Retry until the previous daemon has released its addresses.
     eventually("it is refused for want of its log", async || {
         why = format!("{:#}", Daemon::start(config.clone()).await.err().expect("refused"));
         why.contains("could vote twice")
@@ -157,7 +157,7 @@ async fn a_member_whose_log_was_deleted_does_not_start_and_says_how_it_joins_ane
         assert!(why.contains(told), "{told} is not in: {why}");
     }
 
-    // The commands do what was said.
+    // Check that the steps which the error message recommends work.
     let remove = Command::RemoveNode(RemoveNode { node: lost, force: true });
     eventually("it is removed", async || {
         propose(&*cluster(&servers[0]), RequestId(Uuid::new_v4()), remove.clone()).await.result.is_ok()

@@ -14,14 +14,14 @@ use crate::site;
 use crate::site::{Server, Site, cluster, department, eventually, join, propose, voting};
 use crate::support::{in_server, run};
 
-/// A file system of its own, of so many MiB, at that directory.
+/// Mounts a separate file system of `mib` MiB at `at`.
 fn small_disk(at: &Path, mib: u32) {
     fs::create_dir_all(at).expect("the directory is made");
     let at = at.to_str().expect("UTF-8");
     run("mount", &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", at]);
 }
 
-/// Takes all the room there is.
+/// Uses up all free space of the directory's file system.
 fn fill(dir: &Path) {
     let full = std::process::Command::new("dd")
         .args(["if=/dev/zero", "bs=64k"])
@@ -43,7 +43,7 @@ fn files_under(dir: &Path) -> usize {
     entries.map(|path| if path.is_dir() { files_under(&path) } else { 1 }).sum()
 }
 
-/// A raw disk that is nowhere the same.
+/// Returns a raw disk image without repeated content.
 fn disk(mib: u32) -> Bytes {
     (0..mib << 18).flat_map(|word| word.wrapping_mul(2_654_435_761).to_le_bytes()).collect()
 }
@@ -74,7 +74,7 @@ fn an_upload_onto_a_full_disk_is_refused_as_that_and_leaves_nothing() {
     });
 }
 
-/// A write of 256 KiB that the law refuses: it is in the log all the same.
+/// Grows the Raft log by 256 KiB, with a command that the state machine rejects.
 async fn chatter(cluster: &dyn Cluster) {
     let command = Command::CreateKeypair(CreateKeypair {
         id: KeypairId(Uuid::new_v4()),
@@ -92,7 +92,7 @@ async fn written(cluster: &dyn Cluster, number: u128) -> Result<(), ClusterError
     cluster.propose(proposal).await.map(|answer| answer.result.map(|_| ()).expect("a new department"))
 }
 
-/// Three servers, the last on a small disk of its own.
+/// Creates a city of three servers, of which the last has a small disk.
 async fn city_with_a_small_disk(site: &Site) -> [Server; 3] {
     let dir = TempDir::new().expect("a directory");
     small_disk(&site.config(3, &dir).data_dir, 256);

@@ -14,7 +14,7 @@ use tower::ServiceExt;
 
 use crate::site::{Server, Site, eventually, join, voting};
 
-/// An answer of a server, asked by its root.
+/// A server's response to a request of its root user.
 struct Said {
     status: u16,
     headers: HeaderMap,
@@ -66,7 +66,7 @@ async fn cities() -> [Vec<Server>; 2] {
     cities.try_into().unwrap_or_else(|_| unreachable!("two were made"))
 }
 
-/// Both administrators sign; gives the text that both keep.
+/// Has both cities sign a treaty, and returns its text.
 async fn agree(agueda: &Server, valladolid: &Server, questions: &[&str]) -> String {
     let offer =
         json!({"with": "valladolid", "controller": "Câmara", "questions": questions, "until": "2099-12-31"});
@@ -91,7 +91,7 @@ async fn cities_ask_each_other_what_their_treaty_says_and_nothing_else() {
     assert_eq!(get(&agueda[1], "valladolid", "/v1/status").await.code(), "no_treaty");
     agree(&agueda[0], &valladolid[0], &["status", "images"]).await;
 
-    // From any node of either city.
+    // Queries work from any node of either city.
     for (asker, city) in [(&agueda[0], "valladolid"), (&agueda[1], "valladolid"), (&valladolid[1], "agueda")]
     {
         eventually("the treaty is known everywhere", async || {
@@ -116,7 +116,7 @@ async fn cities_ask_each_other_what_their_treaty_says_and_nothing_else() {
     assert_eq!(refused.code(), "no_treaty");
     assert_eq!(get(&agueda[0], "thessaloniki", "/v1/status").await.code(), "no_treaty");
 
-    // Either city can suspend it alone, and both are told.
+    // Either city can suspend the treaty alone, and both then report that.
     suspend(&valladolid[1], "agueda", true).await;
     let since = Instant::now();
     eventually("it is suspended", async || get(&agueda[0], "valladolid", "/v1/status").await.status != 200)
@@ -127,7 +127,7 @@ async fn cities_ask_each_other_what_their_treaty_says_and_nothing_else() {
     eventually("it is in force", async || get(&agueda[0], "valladolid", "/v1/status").await.status == 200)
         .await;
 
-    // A lost server on either side changes nothing.
+    // Queries still work after either city loses a server.
     valladolid[1].stop().await;
     agueda[1].stop().await;
     eventually("the others answer", async || get(&agueda[0], "valladolid", "/v1/status").await.status == 200)
@@ -137,11 +137,11 @@ async fn cities_ask_each_other_what_their_treaty_says_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_public_image_is_copied_from_city_to_city() {
     let [agueda, valladolid] = cities().await;
-    // With what is in projects allowed too, private images stay where they are.
+    // Even if the treaty also allows project queries, private images are not shared.
     agree(&agueda[0], &valladolid[0], &["images", "projects"]).await;
     let dir = tempfile::tempdir().expect("a directory");
     let (raw, disk) = (dir.path().join("raw"), dir.path().join("disk.qcow2"));
-    // More than two chunks that differ.
+    // Generate enough non-repeating data for more than two chunks.
     let contents: Vec<u8> =
         (0..9u32 << 18).flat_map(|number| number.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     std::fs::write(&raw, contents).expect("it is written");

@@ -18,7 +18,7 @@ async fn nodes(server: &Server) -> Vec<NodeId> {
     read.state.nodes.keys().copied().collect()
 }
 
-/// Asks `server` to join; asserts the code, a word of what is told and the next command.
+/// Attempts a join, and asserts the error's code, a part of its message, and the suggested command.
 async fn refused(server: &Server, address: SocketAddr, token: &str, [code, told, next]: [&str; 3]) {
     let order = json!({ "address": address.to_string(), "token": token });
     let (status, problem) = locally(server, "/local/join", &order.to_string()).await;
@@ -28,7 +28,7 @@ async fn refused(server: &Server, address: SocketAddr, token: &str, [code, told,
     assert!(server.daemon.member().is_none(), "{code}: it is in no city");
 }
 
-/// The same key, another secret.
+/// Returns the token with its secret replaced.
 fn with_secret(token: &JoinToken, secret: [u8; 16]) -> String {
     JoinToken { secret: JoinSecret(secret), ..token.clone() }.to_string()
 }
@@ -63,7 +63,7 @@ async fn each_wrong_token_is_told_apart_and_changes_nothing() {
         refused(&third, here, &text, said).await;
         assert_eq!(nodes(&city[0]).await, before, "{said:?}");
     }
-    // None of it has used up the token whose secret was guessed, or cost the server its chance.
+    // After all these failures, the genuine token is still valid and the server can still join.
     third.daemon.join(here, good, Names::default()).await.expect("it joins");
     assert_eq!(nodes(&city[0]).await.len(), 3);
 }
@@ -79,12 +79,12 @@ async fn a_clock_that_is_off_is_told_with_its_direction_and_the_token_stays_good
         refused(&late, here, &good.to_string(), said).await;
     }
     assert_eq!(nodes(&city[0]).await, [id(&city[0])]);
-    // Within what is allowed, and with the same token.
+    // A server whose clock is within the tolerance joins with the same token.
     let near = site.server_by(4, Arc::new(Shifted(-3_000))).await;
     near.daemon.join(here, good, Names::default()).await.expect("it joins");
 }
 
-/// A server that is not what its release would make it.
+/// Attempts a join with a profile altered by `change`, and returns the error.
 async fn joining(city: &Server, token: &JoinToken, change: impl FnOnce(&mut NodeProfile)) -> JoinError {
     let read = cluster(city).read(Consistency::Linearizable).await.expect("it reads");
     let mut profile = read.state.nodes[&id(city)].profile.clone();
@@ -164,7 +164,7 @@ async fn a_city_without_its_key_says_what_is_missing_and_admits_nobody_half() {
     second.daemon.join(here, good, Names::default()).await.expect("the token was not used up");
 }
 
-/// Who logs in at a node asks every other with its token, until that node is no member any more.
+/// An access token issued by one node is valid at all others, until its issuer is removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_access_token_of_a_removed_node_is_refused_by_the_others() {
     let site = Site::new();
@@ -186,7 +186,7 @@ async fn an_access_token_of_a_removed_node_is_refused_by_the_others() {
     assert!(remedy.is_some_and(|remedy| remedy.contains("scpctl login")), "{error}");
 }
 
-/// As Ctrl-C does it: whoever asked goes, at any moment of the join.
+/// Simulates Ctrl-C: the caller disconnects at various points of the join.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_join_again_finishes_one_that_was_interrupted_at_any_moment() {
     let site = Site::new();
@@ -199,7 +199,7 @@ async fn the_same_join_again_finishes_one_that_was_interrupted_at_any_moment() {
         let (status, joined) = ask_locally::<LocalJoined>(&server, "/local/join", &order).await;
         assert_eq!((status, &*joined.city), (200, "agueda"), "interrupted after {after_ms} ms");
         assert!(nodes(&city[0]).await.contains(&id(&server)));
-        // Another token is another join.
+        // A different token does not count as a repetition of the same join.
         let other = token(&city[0]).await.to_string();
         let order = json!({ "address": city[0].config.mesh_address, "token": other }).to_string();
         let (status, problem) = locally(&server, "/local/join", &order).await;

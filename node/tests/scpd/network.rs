@@ -7,10 +7,10 @@ use serde_json::json;
 
 use crate::site::{Site, ask_locally, token};
 
-/// Tells the inner run of this binary that it is inside.
+/// Environment variable that tells the re-executed test binary that it runs in its own network namespace.
 const INSIDE: &str = "SCP_TEST_NETWORK";
 
-/// Joins a second server to a city; gives the warnings.
+/// Joins a second server to a city, and returns the warnings.
 fn warnings_of_a_join() -> Vec<String> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime starts");
     runtime.block_on(async {
@@ -30,14 +30,14 @@ fn is_of_the_address(warning: &str) -> bool {
         && warning.contains("make sure that every node can reach 127.")
 }
 
-/// The whole of 127/8 is this machine, and what goes out from it comes from 127.0.0.1.
+/// Relies on loopback: all of 127/8 is local, and outgoing packets have the source 127.0.0.1.
 #[test]
 fn a_server_that_is_seen_at_another_address_than_it_advertises_is_told() {
     let warnings = warnings_of_a_join();
     assert!(matches!(&warnings[..], [one] if is_of_the_address(one)), "{warnings:?}");
 }
 
-/// In a network of its own, whose only interface carries small packets.
+/// Runs in a network namespace whose only interface has a small MTU.
 #[test]
 fn a_small_mtu_is_told_with_its_size() {
     let test = "a_small_mtu_is_told_with_its_size";
@@ -48,7 +48,7 @@ fn a_small_mtu_is_told_with_its_size() {
             .strip_prefix("packets of more than ")
             .and_then(|rest| rest.split_once(" bytes do not reach 127."));
         let (bytes, remedy) = size.unwrap_or_else(|| panic!("{mtu}"));
-        // 1280 less the headers of IPv4 and UDP, found to within 32 bytes.
+        // Expect 1280 minus the IPv4 and UDP headers, measured to within 32 bytes.
         assert!((1220..=1252).contains(&bytes.parse::<u32>().expect("a number")), "{mtu}");
         assert!(remedy.contains("set the same MTU (1500 or more)"), "{mtu}");
         assert!(is_of_the_address(address), "{address}");

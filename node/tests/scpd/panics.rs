@@ -4,7 +4,7 @@ use std::{os::unix::process::ExitStatusExt, process::Command};
 
 use crate::site::{PATIENCE, Site};
 
-/// Set in the process that is to end.
+/// Environment variable that marks the child process, which is expected to exit.
 const CHILD: &str = "SCP_TEST_PANICS_IN_AGREEMENT";
 const TEST: &str = "panics::a_node_whose_agreement_panics_ends_its_process";
 const SIGABRT: i32 = 6;
@@ -22,7 +22,7 @@ fn a_node_whose_agreement_panics_ends_its_process() {
     assert!(said.contains("Raft panicked"), "{said}");
 }
 
-/// Has an entry committed that no release writes.
+/// Commits an invalid log entry, which makes Raft panic.
 async fn panic_in_agreement() {
     let site = Site::new();
     let server = site.found(site.server(1).await).await;

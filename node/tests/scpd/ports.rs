@@ -76,13 +76,13 @@ fn the_state_as_machine_passes_rafts_suite() {
     let commands = [
         entry(1, init()),
         entry(2, department(2)),
-        // Rejected: the name is taken.
+        // This entry is rejected, because the name is taken.
         entry(
             3,
             Command::CreateDepartment(CreateDepartment { id: DepartmentId::from_u128(9), name: name("d2") }),
         ),
         entry(4, Command::DeleteDepartment(DeleteDepartment { id: DepartmentId::from_u128(2) })),
-        // Repeated: answered, not applied again.
+        // This duplicate gets an answer, but is not applied again.
         entry(2, department(2)),
         entry(5, department(5)),
     ];

@@ -25,7 +25,7 @@ fn libvirt_guests_that_starts_guests_by_itself_is_noticed() {
     }
 }
 
-/// `systemctl` is a script that notes what it is asked for: scpd finds no other one.
+/// The only `systemctl` that scpd can find here is a script that records its arguments.
 #[tokio::test]
 async fn whoever_manages_nodes_has_a_server_restarted_through_systemd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -67,7 +67,7 @@ async fn an_announced_restart_counts_for_the_loss_that_follows_it_and_for_no_lat
     let evidence = || Evidence { leader_silence_ms: 0, observers: vec![] };
     let down = |at| city(Liveness::Down { since: Timestamp(at), evidence: evidence() });
     let node = first(&down(0));
-    // Until the leader has asked for long enough to know that nobody answers.
+    // Probe for long enough that the leader can conclude that the server does not answer.
     let there = async |state: &State, at| {
         for _ in 0..5 {
             checks.servers_there(state, &[], Timestamp(at));

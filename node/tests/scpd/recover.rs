@@ -54,7 +54,7 @@ async fn the_last_of_three_servers_goes_on_alone_with_everything_and_takes_new_o
     let written = state.tenancy.departments.values().filter(|it| it.name.as_str().starts_with("department-"));
     assert_eq!(written.count(), 2, "nothing that was acknowledged is lost");
 
-    // The lost ones go, and new ones come.
+    // Replace the lost servers with new ones.
     for lost in &city[..2] {
         let remove =
             scp_model::Command::RemoveNode(scp_model::command::RemoveNode { node: id(lost), force: true });

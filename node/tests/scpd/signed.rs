@@ -7,7 +7,7 @@ use scp_mesh::{
 };
 use scp_model::{CityId, Name, Timestamp, node::NodeProfile};
 
-/// 2026-06-30.
+/// The tests' current time: 2026-06-30.
 const NOW: Timestamp = Timestamp(1_782_777_600_000);
 
 fn authority() -> Authority {

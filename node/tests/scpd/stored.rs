@@ -22,10 +22,10 @@ use crate::site::{
     tls::{self, Program},
 };
 
-/// What is kept of one release.
+/// The fixture of one release.
 struct Stored {
     dir: PathBuf,
-    /// What its `scpctl` told, by the name of the list in the API.
+    /// The release's own output, by the name of the API list.
     lists: Vec<(String, Value)>,
 }
 
@@ -50,7 +50,7 @@ impl Stored {
         Self { lists: lists.collect(), dir }
     }
 
-    /// When the last thing happened in it.
+    /// Returns the time of the fixture's last event.
     fn last_event(&self) -> Timestamp {
         let (_, events) = self.lists.iter().find(|(name, _)| name == "events").expect("events are kept");
         let times = events.as_array().expect("a list").iter().map(|event| {
@@ -73,7 +73,7 @@ impl Stored {
         dir
     }
 
-    /// What today's program tells otherwise, of all lists but those named.
+    /// Lists the differences between the current output and the fixture's, except for the lists in `but`.
     async fn differences(&self, daemon: &Arc<Daemon>, but: &[&str]) -> Vec<String> {
         let mut found = Vec::new();
         for (name, then) in self.lists.iter().filter(|(name, _)| !but.contains(&name.as_str())) {
@@ -86,7 +86,7 @@ impl Stored {
     }
 }
 
-/// A list of the API as this server's root gets it, without its pages.
+/// Fetches a complete API list as the server's root.
 async fn told(daemon: &Arc<Daemon>, name: &str, is_list: bool) -> Result<Value, String> {
     let (mut items, mut more) = (Vec::new(), String::new());
     loop {
@@ -109,7 +109,7 @@ async fn told(daemon: &Arc<Daemon>, name: &str, is_list: bool) -> Result<Value, 
     }
 }
 
-/// What a node tells of its program and its machine: not what was stored.
+/// Node fields that describe the running binary and machine rather than stored data.
 const OF_THE_SERVER: [&str; 10] = [
     "mesh_address",
     "api_address",
@@ -123,7 +123,7 @@ const OF_THE_SERVER: [&str; 10] = [
     "free",
 ];
 
-/// What was told `then` has to be told still; answers may gain fields. Lists are compared by their things' ids.
+/// Checks that `now` contains everything in `then`; new fields are allowed. List items are matched by id.
 fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
@@ -154,7 +154,7 @@ fn differ(place: &str, then: &Value, now: &Value, found: &mut Vec<String>) {
                 }
             }
             let is_new = |it: &&Value| !then.iter().any(|other| key(other) == key(it));
-            // Things go on happening.
+            // New events are expected, so they are not differences.
             let new = now.iter().filter(is_new).filter(|_| place != "events");
             found.extend(new.map(|it| format!("{place}: {it} is new")));
         }
@@ -173,12 +173,12 @@ fn reworded(message: &str) -> String {
     message.replace("is to be copied to", "is being copied to").replace("is whole on", "was replicated to")
 }
 
-/// What tells a thing from others of its list.
+/// Returns the value that identifies an item within its list.
 fn key(thing: &Value) -> Option<&Value> {
     thing.get("id").or_else(|| thing.get("sequence"))
 }
 
-/// Starts today's program on it, at a time of that clock.
+/// Starts the current daemon on the fixture's data, with the given clock.
 async fn start(site: &Site, stored: &Stored, clock: Shifted) -> Server {
     let server = site.server_in(stored.unpack(), 1, Arc::new(clock)).await;
     leads(&server.daemon).await;
@@ -202,7 +202,7 @@ async fn what_a_release_stored_is_told_by_todays_program_and_stays() {
         let server = start(&site, &stored, clock).await;
         assert_none(&stored, &stored.differences(&server.daemon, &[]).await);
 
-        // In no list: the order to remove a VM that was deleted while its node was down.
+        // Check data that no list shows: the pending removal of a VM that was deleted while its node was down.
         let state = cluster(&server).read(Consistency::Linearizable).await.expect("it leads").state;
         let down = state.nodes.values().find(|node| !node.is_up()).expect("one of them is");
         let vms = state.evictions_on(down.id).filter_map(|eviction| eviction.vm());
@@ -222,7 +222,7 @@ async fn what_a_release_stored_is_told_by_todays_program_and_stays() {
     }
 }
 
-/// Its certificate has run out by then, and those of its join tokens and answers that were good for a while.
+/// After ten years, the node's certificate has expired, and so have join tokens and stored answers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_city_that_was_off_for_ten_years_goes_on() {
     for stored in Stored::all() {
@@ -253,7 +253,7 @@ async fn a_city_that_was_off_for_ten_years_goes_on() {
     }
 }
 
-/// Such a city's own authority signs with ed25519: whoever trusts it goes on, and browsers are given another.
+/// An old city's CA signs with ed25519. Clients that trust it keep working, and browsers get another CA.
 #[tokio::test(flavor = "multi_thread")]
 async fn browsers_accept_a_city_of_an_earlier_release_and_programs_keep_the_authority_they_have() {
     for stored in Stored::all() {
@@ -266,7 +266,7 @@ async fn browsers_accept_a_city_of_an_earlier_release_and_programs_keep_the_auth
         };
         eventually("a browser accepts it", async || trusts(Program::Browser, "browsers.pem").await.is_ok())
             .await;
-        // The server has another address than in its stored certificate, which is renewed after that for browsers.
+        // The server's address has changed, so wait for its node certificate, which is renewed after the one for browsers.
         eventually("programs accept it", async || trusts(Program::Any, "authority.pem").await.is_ok()).await;
         server.daemon.shutdown().await;
     }

@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use crate::site::{PATIENCE, Server, Site, cluster, department, eventually, join, propose, token};
 
-/// As if departments could be deleted from the newest level on.
+/// Pretends that deleting a department needs the newest format level.
 fn level_of(command: &Command) -> Level {
     match command {
         Command::DeleteDepartment(_) => Level::KNOWN,
@@ -30,7 +30,7 @@ async fn level(server: &Server) -> Level {
     read.map(|snapshot| snapshot.state.level).unwrap_or_default()
 }
 
-/// Asks for what only the newer release knows; who is said to be behind.
+/// Proposes a command that only the newer release knows. The error lists the outdated nodes.
 async fn delete_department(server: &Server, number: u128) -> Result<(), Vec<String>> {
     let command = Command::DeleteDepartment(DeleteDepartment { id: DepartmentId::from_u128(number) });
     let (cluster, request) = (cluster(server), RequestId(Uuid::new_v4()));
@@ -100,7 +100,7 @@ async fn a_server_that_went_back_is_told_so_when_the_city_has_gone_on() {
     .await;
 }
 
-/// What `scpd` says and how it ends, on the directory of a server that runs no more.
+/// Runs `scpd` on the directory of a stopped server. Returns its exit code and output.
 fn run_scpd(config: &Config) -> (Option<i32>, String) {
     let mut scpd = Process::new(crate::site::process::program());
     scpd.arg("--data-dir").arg(&config.data_dir).arg("--socket").arg(&config.socket);

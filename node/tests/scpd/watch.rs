@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use crate::site::{PASSWORD, PATIENCE, Server, Site, cluster, department, propose};
 
-/// The authority's certificate, and the administrator's token.
+/// The CA's certificate, and the administrator's token.
 struct Keys {
     authority: String,
     token: String,
@@ -37,7 +37,7 @@ async fn create(server: &Server, number: u128) {
     answer.result.expect("it is free");
 }
 
-/// The department that the next event is about; or the end.
+/// Returns the department of the next event, or why the watch has ended.
 async fn next(subscription: &mut Subscription) -> Result<DepartmentId, WatchEnd> {
     let told = timeout(PATIENCE, subscription.next()).await.expect("in time").expect("it has not ended")?;
     match told.subject {

@@ -1,4 +1,4 @@
-//! The view, the job and the client with real file systems and tools, without restic and the sandbox. They need root.
+//! Tests reading files from backups with real file systems and tools, without restic and the sandbox. Needs root.
 
 use std::{
     fs,

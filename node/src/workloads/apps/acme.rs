@@ -78,7 +78,7 @@ fn is_renewal(state: &State, id: ResourceId) -> bool {
 }
 
 impl AcmeOrders {
-    /// Has no effect if the resource is gone, or `change` returns `None`.
+    /// Updates a resource. Has no effect if the resource is gone, or `change` returns `None`.
     async fn change<T: Of>(&self, id: ResourceId, change: impl FnOnce(&T) -> Option<Spec>) -> Result<()> {
         let state = self.0.published.state();
         let resource = state.resources.get(&ResourceKey { kind: T::KIND, id });

@@ -1,4 +1,4 @@
-//! The agent's ops on instances: brings together their archives, shares and network ports.
+//! Executes the agent's ops on instances, with the archives, shares and network ports that they need.
 
 use std::{collections::BTreeMap, io, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 

@@ -242,7 +242,7 @@ impl MailDelivery {
         self.apps.with_spool(move |spool| spool.write(id, &mail)).await.context("cannot update the queue")
     }
 
-    /// Also forgets the failures of mail that has left the queue.
+    /// Lists the mails that are due. Also forgets the failures of mail that has left the queue.
     fn due(&self, all: &[MailId]) -> Vec<MailId> {
         let (mut failures, queued) =
             (lock(&self.apps.mail_failures), all.iter().copied().collect::<BTreeSet<_>>());

@@ -36,14 +36,14 @@ use crate::{
     wire::{self, RetainMail, StoreMail},
 };
 
-/// Small enough for a slow link to carry within the timeout.
+/// Size of the parts in which a mail is copied. A slow link can carry one within the timeout.
 const PART_BYTES: usize = 1 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node whose request has failed is avoided for this time, so that a hung disk does not delay every mail.
 const AVOIDED_FOR: Duration = Duration::from_secs(30);
-/// Older mails that a round copies beside the new ones, which a backlog would otherwise delay.
+/// Maximum older mails copied per round, so that a backlog does not delay new mail.
 const BACKLOG_MAX: usize = 50;
-/// Longer than a server's restart, which therefore repeats no mail.
+/// How long a node must be down before its mail is taken over. A reboot is shorter, and so duplicates no mail.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(3600);
 
 impl Applications {
@@ -72,7 +72,7 @@ fn read_queue(spool: &Spool) -> io::Result<Queue> {
     Ok(scan(spool)?.into_iter().map(|id| (id, spool.bytes(id))).collect())
 }
 
-/// A round fails if other nodes could hold a mail and none does, which `status` reports.
+/// Service that replicates mail. A round fails, which `status` reports, if other nodes could hold a mail and none does.
 pub(super) struct MailReplicas {
     apps: Arc<Applications>,
     proposer: Proposer,
@@ -80,7 +80,7 @@ pub(super) struct MailReplicas {
     listener: Option<UnixListener>,
     /// Supervisors that wait for the next round.
     waiting: Vec<UnixStream>,
-    /// The holder of each mail, and the size that it has.
+    /// The holder of each mail, and the size of its replica.
     holders: BTreeMap<MailId, (NodeId, u64)>,
     /// The last `RetainMail` of each node, unless a request has followed it.
     retained: BTreeMap<NodeId, BTreeSet<MailId>>,

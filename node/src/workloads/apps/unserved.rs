@@ -8,11 +8,11 @@ use std::{
 use scp_model::ResourceId;
 use tokio::time::Instant;
 
-/// Longer than a head needs to start, or a node to unlock.
+/// How long a volume must fail before it is reported. Longer than a head needs to start, or a node to unlock.
 const REPORTED_AFTER: Duration = Duration::from_secs(30);
-/// A volume stays listed after it has left, so that one that fails on every node seldom moves.
+/// How long a volume stays listed after it has left this node, so that one that fails everywhere seldom moves.
 const REMEMBERED_FOR: Duration = Duration::from_secs(10 * 60);
-/// The most that one failure counts. A longer gap was a stall of the node, or a check of the file system.
+/// Maximum time counted per failed attempt. A longer gap was a stall of the node, or a file system check.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
 /// For each volume, how long it has failed, and when it last did.

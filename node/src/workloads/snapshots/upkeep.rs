@@ -25,7 +25,7 @@ use crate::{
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// The replicas are visited in every fourth round.
+/// Interval at which the replicas are reconciled: every fourth round.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
 /// Backoff for retrying a revert, which first has to wait for its head.
 const REVERT_RETRY: Backoff = Backoff::from_millis(100, 5_000);

@@ -29,29 +29,29 @@ use uuid::Uuid;
 
 use self::subnet::Subnet;
 
-/// Of the user `admin`.
+/// Password of the user `admin`.
 pub const PASSWORD: &str = "correct horse battery staple";
-/// Tests hash often, and guard nothing.
+/// Minimal hashing cost, because tests hash many passwords and protect nothing.
 pub const CHEAP: PasswordCost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
 
-/// Generous: the machines that run this are small and busy.
+/// Timeout for waits. It is generous, because test machines are small and busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct Server {
     pub daemon: Arc<Daemon>,
     pub config: Config,
     _dir: TempDir,
-    /// Its address is nobody else's while it is there.
+    /// Keeps the server's address reserved.
     _subnet: Arc<Subnet>,
 }
 
 impl Server {
-    /// Ends the process in order.
+    /// Stops the daemon gracefully.
     pub async fn stop(&self) {
         self.daemon.shutdown().await;
     }
 
-    /// Ends the process, and starts another release on the same disk.
+    /// Restarts the daemon as another release, with the same data.
     pub async fn restart_as(&mut self, release: Release) {
         self.stop().await;
         let deadline = tokio::time::Instant::now() + PATIENCE;
@@ -75,7 +75,7 @@ async fn start_as(config: &Config, release: Release) -> anyhow::Result<Daemon> {
     Daemon::start_on(server, config.clone(), clock, directory).await
 }
 
-/// Servers that have a network in common and nothing else.
+/// A set of test servers that share a subnet.
 pub struct Site {
     subnet: Arc<Subnet>,
 }
@@ -110,19 +110,19 @@ impl Site {
         self.server_by(number, Arc::new(SystemClock)).await
     }
 
-    /// One that goes by another clock.
+    /// Starts a server with the given clock.
     pub async fn server_by(&self, number: u8, clock: Arc<dyn Clock>) -> Server {
         self.server_in(tempfile::tempdir().expect("a temporary directory"), number, clock).await
     }
 
-    /// One whose directory is there already.
+    /// Starts a server in an existing directory.
     pub async fn server_in(&self, dir: TempDir, number: u8, clock: Arc<dyn Clock>) -> Server {
         let config = self.config(number, &dir);
         let daemon = Arc::new(Daemon::start_with(config.clone(), clock).await.expect("the daemon starts"));
         Server { daemon, config, _dir: dir, _subnet: self.subnet.clone() }
     }
 
-    /// One that runs this release.
+    /// Starts a server that acts as the given release.
     pub async fn server_of(&self, number: u8, release: Release) -> Server {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let config = self.config(number, &dir);
@@ -130,7 +130,7 @@ impl Site {
         Server { daemon, config, _dir: dir, _subnet: self.subnet.clone() }
     }
 
-    /// The first of a city.
+    /// Founds a city on the server.
     pub async fn found(&self, first: Server) -> Server {
         self.found_as("agueda", first).await
     }
@@ -145,7 +145,7 @@ impl Site {
         first
     }
 
-    /// A city of so many nodes.
+    /// Creates a city with this number of nodes.
     pub async fn city(&self, nodes: u8) -> Vec<Server> {
         let mut servers = vec![self.found(self.server(1).await).await];
         for number in 2..=nodes {
@@ -167,12 +167,12 @@ pub async fn voting(first: &Server, voters: usize) {
     eventually("the voters are chosen", async || cluster(first).agreement().voters.len() == voters).await;
 }
 
-/// On the same disk, as soon as the process before has let go of it.
+/// Starts a new daemon on the server's data, as soon as the previous one has released it.
 pub async fn start_again(server: &Server) -> Daemon {
     start_again_by(server, Arc::new(SystemClock)).await
 }
 
-/// The same by another clock.
+/// Like `start_again`, with the given clock.
 pub async fn start_again_by(server: &Server, clock: Arc<dyn Clock>) -> Daemon {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     loop {
@@ -200,7 +200,7 @@ pub async fn token(server: &Server) -> JoinToken {
     token_for(server, 3_600_000).await
 }
 
-/// One that is good for so long.
+/// Creates a join token that is valid for `validity_ms`.
 pub async fn token_for(server: &Server, validity_ms: u64) -> JoinToken {
     let cluster = cluster(server);
     let token = JoinToken {
@@ -217,7 +217,7 @@ pub async fn token_for(server: &Server, validity_ms: u64) -> JoinToken {
     token
 }
 
-/// Repeats the request during an election, as a client does.
+/// Proposes a command, and retries during an election as a client does.
 pub async fn propose(cluster: &dyn Cluster, request: RequestId, command: Command) -> Answer {
     let proposal = Proposal { request, actor: Actor::Local(cluster.node()), time: cluster.now(), command };
     let deadline = tokio::time::Instant::now() + PATIENCE;
@@ -244,12 +244,12 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// What the local socket answers when it refuses: status and problem.
+/// Sends a request that the local socket should refuse. Returns the status and the problem.
 pub async fn locally(server: &Server, path: &str, body: &str) -> (u16, scp_api::v1::Problem) {
     ask_locally(server, path, body).await
 }
 
-/// What the local socket answers: status and JSON.
+/// Sends a request to the local socket. Returns the status and the decoded JSON.
 pub async fn ask_locally<T: DeserializeOwned>(server: &Server, path: &str, body: &str) -> (u16, T) {
     let request = Request::post(path).header("content-type", "application/json");
     let request = request.body(Body::from(body.to_owned())).expect("a request");
@@ -259,7 +259,7 @@ pub async fn ask_locally<T: DeserializeOwned>(server: &Server, path: &str, body:
     (status, serde_json::from_slice(&bytes).expect("the JSON that was expected"))
 }
 
-/// A clock that is so many milliseconds ahead.
+/// A clock that is ahead by this number of milliseconds.
 #[derive(Clone, Copy)]
 pub struct Shifted(pub i64);
 
@@ -270,7 +270,7 @@ impl Clock for Shifted {
 }
 
 impl Shifted {
-    /// One that shows `time` now.
+    /// Creates a clock that shows `time` now.
     pub fn to(time: Timestamp) -> Self {
         let signed = |time: Timestamp| i64::try_from(time.0).expect("a time of this age");
         Self(signed(time) - signed(SystemClock.now()))

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::{PATIENCE, subnet::Subnet};
 
-/// A server keeps its address when it starts again.
+/// One subnet for the whole process, so that a restarted server keeps its address.
 static SUBNET: OnceLock<Subnet> = OnceLock::new();
 
-/// A running `scpd`; it ends with the test, however that ends.
+/// A running `scpd`, which is stopped when the test ends, even by a failure.
 pub struct Scpd {
     pub child: Child,
     pub socket: PathBuf,
@@ -29,12 +29,12 @@ impl Drop for Scpd {
 }
 
 impl Scpd {
-    /// Starts server number `number` on `dir`, and waits until it answers its root.
+    /// Starts server `number` in `dir`, and waits until its local socket responds.
     pub async fn start(dir: &Path, number: u8) -> Self {
         Self::start_with(dir, number, &[]).await
     }
 
-    /// The same with other variables of its environment.
+    /// Like `start`, with the given environment variables.
     pub async fn start_with(dir: &Path, number: u8, variables: &[(&str, &Path)]) -> Self {
         let log = std::fs::File::options().create(true).append(true).open(dir.join("scpd.log"));
         let listen = SUBNET.get_or_init(Subnet::claim).address(number).to_string();
@@ -54,13 +54,13 @@ impl Scpd {
         scpd
     }
 
-    /// As root on its server.
+    /// Returns a client that acts as the server's root.
     pub fn client(&self) -> Client {
         Client::unix(&self.socket).expect("a client").with_deadline(PATIENCE)
     }
 }
 
-/// `scpd` belongs to the package `scp-daemon`. Cargo puts it above the directory of the tests.
+/// Path of `scpd`. It belongs to the package `scp-daemon`, and cargo puts it above the directory of the tests.
 pub fn program() -> PathBuf {
     let test = std::env::current_exe().expect("the test has a path");
     let path = test.ancestors().nth(2).expect("the test is in deps/").join("scpd");

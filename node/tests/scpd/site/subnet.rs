@@ -2,16 +2,16 @@
 
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
-/// 127.a.b.1 to 127.a.b.253: the whole of 127/8 is this machine.
+/// A reserved range of loopback addresses: 127.a.b.1 to 127.a.b.253.
 pub struct Subnet {
     a: u8,
     b: u8,
-    /// Whoever listens on the last address owns them all, until its process ends.
+    /// Listening on the last address reserves the whole range, at most until this process ends.
     _claim: TcpListener,
 }
 
 impl Subnet {
-    /// The next one that is free, beginning at another for each process.
+    /// Reserves the next free subnet. Each process starts its search at a different one.
     pub fn claim() -> Self {
         let first = std::process::id().wrapping_mul(31);
         (0..50_000u32)

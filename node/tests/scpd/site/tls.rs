@@ -11,12 +11,12 @@ use rustls::{
 use scp_mesh::Clock;
 use tokio::net::TcpStream;
 
-/// What a client accepts signatures of.
+/// The kind of client, which decides the accepted signature algorithms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// All that there is, as `scpctl` and curl do.
+    /// Accepts all algorithms, as `scpctl` and curl do.
     Any,
-    /// All but ed25519.
+    /// Accepts all algorithms except ed25519.
     Browser,
 }
 
@@ -47,7 +47,7 @@ impl TimeProvider for Time {
     }
 }
 
-/// Whether a program that trusts this authority alone can speak with the server.
+/// Checks that a client which trusts only this CA can connect to the server.
 pub async fn trusts(
     program: Program,
     server: SocketAddr,

@@ -205,7 +205,7 @@ fn is_run_by_systemd() -> bool {
 }
 
 fn start_unit() -> Result<()> {
-    // The unit waits for the network, which systemd gives two minutes.
+    // Time limit for starting the unit. It waits for the network, for which systemd allows two minutes.
     const LIMIT: Limit = Limit::Deadline(Duration::from_secs(300));
     match blocking::output(Command::new("systemctl").args(["start", "scpd"]), LIMIT) {
         Ok(output) if output.status.success() => Ok(()),

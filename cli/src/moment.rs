@@ -110,7 +110,7 @@ fn parse(text: &str, now: &ZonedDateTime) -> Result<ZonedDateTime, String> {
 mod tests {
     use super::*;
 
-    /// In summer time, in Spain.
+    /// Parses a time as a user in Spain would during summer time.
     fn read(text: &str) -> Result<String, String> {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let now = "2026-07-01T13:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);

@@ -147,7 +147,7 @@ fn wrong_in(text: &str) -> Vec<String> {
     commands_in(text).filter_map(wrong).collect()
 }
 
-/// A text in a source.
+/// A string literal or doc comment in a source file.
 struct Text {
     line: usize,
     value: String,

@@ -317,7 +317,7 @@ mod tests {
             clock_ahead_s: None,
         };
         let ordered = Duration::from_secs(8);
-        // It had run for 2 s when it went, right after the order.
+        // Stale gossip: the node had an uptime of 2 s when it went down, just after the restart request.
         assert!(!began_within(&heard(Some(2), 7_900), ordered));
         assert!(began_within(&heard(Some(2), 300), ordered));
         assert!(!began_within(&heard(None, 0), ordered));

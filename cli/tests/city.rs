@@ -10,7 +10,7 @@ use support::{
     city::{PASSWORD, ServedFakeCity},
 };
 
-/// A city with an image, and somebody who works in its project.
+/// Creates a city with an image, and a user who is a member of its project.
 fn as_ana() -> (TestHome, ServedFakeCity) {
     let place = TestHome::new();
     let city = ServedFakeCity::begin(&place);
@@ -42,7 +42,7 @@ fn a_login_is_remembered_without_the_password() {
         (&json!("lisboa"), &json!("ana"), &json!(city.address), &json!(true))
     );
     place.run("vm list").ok();
-    // What another machine needs to log in.
+    // Another machine needs the CA's certificate to log in.
     assert_eq!(place.run("context show --ca").ok().out, city.ca);
     // The second time only the password is needed.
     place.run(&format!("login --password-file {}", place.path("password").display())).ok();
@@ -263,7 +263,7 @@ fn a_keypair_is_made_and_its_private_half_stays_here() {
     let made = place.run(&format!("keypair create web --generate {} -o json", key.display())).ok().json();
     assert!(made["public_key"].as_str().unwrap().starts_with("ssh-ed25519 "));
     assert!(std::fs::read_to_string(&key).unwrap().starts_with("-----BEGIN OPENSSH PRIVATE KEY-----"));
-    // The same file is not overwritten, and a private key is not sent.
+    // An existing key file is not overwritten, and a private key is not uploaded.
     place.run(&format!("keypair create again --generate {}", key.display())).failed(2);
     place.run(&format!("keypair create again --public-key {}", key.display())).failed(2);
     let words = "vm create web --image debian --flavor small --keypair web -o json";
@@ -312,7 +312,7 @@ fn status_is_one_sentence_first() {
     let told = place.over_socket("status").ok();
     assert_eq!(told.out.lines().next(), Some("Running, NOT highly available (1 of 3). Add two servers."));
     assert!(told.out.contains("NAME  ZONE    STATE  ROLE    COMPUTE  VMS  FREE MEMORY"), "{told:#?}");
-    // A tenant gets the sentence, and no machines.
+    // A tenant sees the summary line, but no nodes.
     let told = place.run("status").ok();
     assert_eq!(told.out.lines().next(), Some("Running, NOT highly available (1 of 3). Add two servers."));
     assert!(!told.out.contains("rack-1"), "{told:#?}");

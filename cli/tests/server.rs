@@ -33,14 +33,14 @@ fn problem(status: u16, code: &str, detail: &str, remedy: &str) -> Response {
     (status, [(header::CONTENT_TYPE, "application/problem+json")], body.to_string()).into_response()
 }
 
-/// A node that has been told to begin or join, or has not.
+/// A mock `scpd`, which records the requests to found or join a city.
 #[derive(Default)]
 struct Scpd {
     city: Mutex<Option<String>>,
     orders: Mutex<Vec<Value>>,
     looks: AtomicUsize,
     recovery_key: Mutex<Value>,
-    /// Whether it is of a release whose nodes look differently.
+    /// Whether to imitate a release with an incompatible node format.
     strange: bool,
 }
 
@@ -87,7 +87,7 @@ impl Scpd {
         .into_response()
     }
 
-    /// The joined node, seen by itself: first nothing, then without a part, then as a learner.
+    /// Responds to polls for the joined node: first not found, then as a subscriber, then as a learner.
     fn node(&self) -> Response {
         match self.looks.fetch_add(1, Ordering::SeqCst) {
             0 => problem(404, "not_found", "node 00000000000000a2 does not exist", "scpctl node list"),
@@ -293,7 +293,7 @@ fn a_server_without_certificate_authorities_begins_a_city() {
     assert!(told.status.success(), "{told:#?}");
 }
 
-/// Where systemd runs the machine, it is asked to start scpd, and these stand-ins are not.
+/// Whether systemd runs this machine. If so, it would be asked to start scpd, and the mocks would not run.
 fn has_systemd() -> bool {
     std::path::Path::new("/run/systemd/system").exists()
 }
@@ -317,7 +317,7 @@ fn scpd_beside_scpctl_is_started_and_waited_for() {
         return;
     }
     let (place, scpd) = (TestHome::new(), Arc::new(Scpd::default()));
-    // It ends when the test has seen it and is over.
+    // The mock exits when the test removes its directory.
     let mut command = beside(
         &place,
         "#!/bin/sh\necho \"$@\" > $DIR/new && mv $DIR/new $DIR/args\nwhile [ -d $DIR ]; do sleep 0.1; done\n",
@@ -356,7 +356,7 @@ fn a_disk_that_is_slow_to_format_is_waited_for() {
         Json(json!({ "items": [{ "path": "/dev/sdb", "name": "ata-1", "model": "", "size_mib": 4096 }] }))
     };
     let format = async || {
-        // Longer than an ordinary call may take.
+        // Respond later than the deadline of an ordinary call.
         tokio::time::sleep(std::time::Duration::from_millis(10_500)).await;
         Json(
             json!({ "node": { "id": "a1", "name": "n1" }, "name": "ata-1", "phase": "in_use", "size_mib": 4096,

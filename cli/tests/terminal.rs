@@ -24,13 +24,13 @@ use support::{
     city::{PASSWORD, ServedFakeCity},
 };
 
-/// Generous: two loaded cores.
+/// Timeout for waits, generous enough for two loaded cores.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A terminal with somebody at it.
+/// A pseudo-terminal at which the test acts as the user.
 struct Terminal {
     person: File,
-    /// Kept open, so that its settings outlive the command.
+    /// The command's side of the terminal. It is kept open, so that its settings outlive the command.
     line: OwnedFd,
     shown: Arc<(Mutex<Vec<u8>>, Condvar)>,
 }
@@ -68,7 +68,7 @@ impl Terminal {
         self.person.write_all(keys).unwrap();
     }
 
-    /// Waits until that is on the screen.
+    /// Waits until `wanted` appears on the screen.
     #[track_caller]
     fn expect(&self, wanted: &str) {
         let (lock, woken) = &*self.shown;
@@ -142,7 +142,7 @@ fn piped_input_is_sent_and_answered() {
     assert_eq!(said.out, "login: WHO AM I");
 }
 
-/// `image add`, of a file that takes more than one piece.
+/// Builds an `image add` command for a file that is uploaded in several pieces.
 fn adding(place: &TestHome) -> Command {
     let file = place.write("large.raw", &"some disk".repeat(1 << 20));
     let mut command = place.command();
@@ -182,14 +182,14 @@ fn a_typed_password_is_not_shown_and_the_terminal_is_given_back() {
     let ca = place.write("ca.pem", &city.ca);
     let mut terminal = Terminal::open();
     let before = terminal.settings();
-    // Its own session, with this terminal as the controlling one: /dev/tty is where a password is typed.
+    // Start a new session with this controlling terminal, because passwords are read from /dev/tty.
     let mut command = Command::new("setsid");
     command.args(["--ctty", "--wait"]).arg(env!("CARGO_BIN_EXE_scpctl"));
     command.args(["login", "--user", "ana", "--node", &city.address, "--ca"]).arg(ca);
     command.env("SCP_CONFIG", place.config());
     let mut child = terminal.start(command);
     terminal.expect("Password of ana: ");
-    // Mistyped, taken back, typed again.
+    // Type the password with mistakes, corrected by Ctrl-U and Backspace.
     terminal.type_keys(format!("wrong\u{15}{PASSWORD}x\u{7f}\r").as_bytes());
     assert!(child.wait().unwrap().success(), "{}", terminal.screen());
     terminal.expect("lisboa");
@@ -228,7 +228,7 @@ fn a_drain_says_what_would_be_lost_and_asks_where_somebody_is_there() {
     terminal.type_keys(b"n\r");
     assert!(!child.wait().unwrap().success());
     assert_eq!(place.over_socket("node show n1 -o json").ok().json()["draining"], false);
-    // Nobody is there to answer: it goes on, as programs expect.
+    // Without a terminal, the command proceeds without a prompt, as scripts expect.
     let told = place.over_socket("node drain n1").ok();
     assert!(told.err.contains("LOST with everything on them"), "{told:#?}");
     assert_eq!(place.over_socket("node show n1 -o json").ok().json()["draining"], true);

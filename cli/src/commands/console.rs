@@ -331,7 +331,7 @@ mod tests {
             let (passed, leave) = Keys::new(true).pass(typed.as_bytes());
             assert_eq!((std::str::from_utf8(&passed), leave), (Ok(expected.0), expected.1), "{typed:?}");
         }
-        // One by one, as they are typed.
+        // Pass the keys one at a time, as they are typed.
         let mut keys = Keys::new(true);
         let each: Vec<_> = b"a\r~.".iter().map(|key| keys.pass(&[*key])).collect();
         assert_eq!(each, [(b"a".to_vec(), false), (b"\r".to_vec(), false), (vec![], false), (vec![], true)]);

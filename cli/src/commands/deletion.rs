@@ -1,5 +1,5 @@
-//! Deleting what holds data, and protecting it: the same for VMs, volumes and databases. A question or a remark promises the
-//! trash only if the city has said that there is one.
+//! Deletion and protection of VMs, volumes and databases. Prompts and messages promise the trash only if the
+//! city has reported that it has one.
 
 use scp_client::v1;
 

@@ -165,7 +165,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-/// Whether VMs of that project may start from it.
+/// Whether VMs of that project may boot from the image.
 fn usable_in(image: &v1::Image, project: Option<&str>) -> bool {
     let own = |project: &str| {
         let name = project.rsplit('/').next().unwrap_or(project);

@@ -20,7 +20,7 @@ pub enum Switch {
 #[derive(serde::Serialize)]
 struct Overview {
     required: bool,
-    /// Join tokens whose servers wait.
+    /// Join tokens whose servers wait for approval.
     waiting: Vec<v1::JoinToken>,
 }
 

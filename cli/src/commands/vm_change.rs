@@ -1,4 +1,4 @@
-//! `scpctl vm resize`, `rename`, `protect` and `delete`: what is changed of VMs that are there.
+//! `scpctl vm resize`, `rename`, `protect` and `delete`: changes to existing VMs.
 
 use scp_client::{client::Client, v1};
 

@@ -8,9 +8,9 @@ use std::{
 use scp_servers::{City, Options, Server, now};
 
 pub const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/inputs");
-/// For one command. On two loaded cores an emulated guest takes over a minute to boot.
+/// Timeout of one command. On two loaded cores an emulated guest takes over a minute to boot.
 const PATIENCE_S: u64 = 150;
-/// How `timeout` ends then.
+/// Exit code of `timeout` when the limit is reached.
 const TIMED_OUT: i32 = 124;
 
 /// A command, and what is expected of it.
@@ -68,7 +68,7 @@ impl Row<'_> {
         command.env("SIZE_MIB", size_mib.to_string()).stdin(Stdio::null()).output().unwrap()
     }
 
-    /// What was expected in vain, with all that the command wrote.
+    /// Describes the unmet expectations, with the command's full output.
     fn difference(&self, output: &Output) -> Option<String> {
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         let has = |all: &str, text: &str| all.split_whitespace().collect::<Vec<_>>().join(" ").contains(text);
@@ -88,8 +88,8 @@ impl Row<'_> {
     }
 }
 
-/// Plays tables after each other on new servers, and tells all rows that differ.
-/// Rows get more time with the `$SIZE_MIB` of data that the tables write.
+/// Runs tables one after another on new servers, and reports all rows that fail. The rows' timeout grows with
+/// `$SIZE_MIB`, the amount of data that the tables write.
 pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
     // The rows start `scpd` and found their cities themselves.
     let mut city = City::new(options).unwrap();

@@ -1,4 +1,4 @@
-//! `docs/reference` matches the command line of `scpctl`: an index, and one page for each top-level command.
+//! Tests that `docs/reference` matches the command line of `scpctl`: an index, and one page for each top-level command.
 
 mod render;
 

@@ -78,7 +78,7 @@ fn row(arg: &Arg) -> String {
     format!("| {short}`{}` | {} |\n", arg.to_string().replace('|', "\\|"), escaped(&meaning))
 }
 
-/// On one line, without characters that Markdown would interpret.
+/// Joins a text into one line, and escapes the characters that Markdown would interpret.
 pub fn escaped(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     line.replace('|', "\\|").replace('*', "\\*").replace('<', "\\<")

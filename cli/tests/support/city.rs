@@ -37,7 +37,7 @@ pub struct ServedFakeCity {
 }
 
 impl ServedFakeCity {
-    /// Begins the city and serves it to the end of the process, on a free port and on the place's socket.
+    /// Founds the city, and serves it on a free port and on the test's socket until the process ends.
     pub fn begin(place: &TestHome) -> Self {
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let unix = std::os::unix::net::UnixListener::bind(place.socket()).unwrap();
@@ -146,7 +146,7 @@ impl TestCluster {
         cluster
     }
 
-    /// Whether the voters reach each other.
+    /// Sets whether the city has a quorum.
     pub fn set_quorum(&self, there: bool) {
         *self.quorum.lock().unwrap_or_else(PoisonError::into_inner) = there;
     }
@@ -218,7 +218,7 @@ impl TestCluster {
     }
 }
 
-/// The mind and the hands of the city's only node.
+/// Acts as the scheduler and the agent of the city's only node.
 async fn work(cluster: Arc<TestCluster>) {
     let mut applied = cluster.applied.subscribe();
     while applied.changed().await.is_ok() {

@@ -17,7 +17,7 @@ pub struct TestHome {
     pub dir: tempfile::TempDir,
 }
 
-/// What a command said and how it ended.
+/// A command's output and exit status.
 #[derive(Debug)]
 pub struct Said {
     pub code: i32,
@@ -27,7 +27,7 @@ pub struct Said {
 
 impl TestHome {
     pub fn new() -> Self {
-        // Beside the binaries, so that they can be linked here; short, for the socket's path.
+        // Create the directory beside the binaries, so that they can be linked into it. Socket paths need a short name.
         let dir = tempfile::Builder::new().prefix("s").tempdir_in(env!("CARGO_TARGET_TMPDIR"));
         Self { dir: dir.expect("a directory can be made") }
     }
@@ -47,7 +47,7 @@ impl TestHome {
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.path(name);
         std::fs::write(&path, text).expect("the file can be written");
-        // `image add` watches a file that was written a moment ago.
+        // Backdate the file, because `image add` waits to see whether a recently written file still changes.
         let earlier = std::time::SystemTime::now() - std::time::Duration::from_secs(60);
         std::fs::File::open(&path).and_then(|file| file.set_modified(earlier)).expect("its time can be set");
         path
@@ -68,12 +68,12 @@ impl TestHome {
         command
     }
 
-    /// `scpctl WORDS`; words are split at blanks.
+    /// Runs `scpctl` with these arguments, which are split at spaces.
     pub fn run(&self, words: &str) -> Said {
         said(self.command().args(words.split_whitespace()).output().expect("scpctl can be run"))
     }
 
-    /// The same over the stand-in's socket.
+    /// Like `run`, over the mock's socket.
     pub fn over_socket(&self, words: &str) -> Said {
         let mut command = self.command();
         command.arg("--socket").arg(self.socket()).args(words.split_whitespace());

@@ -65,7 +65,7 @@ struct Tool {
 }
 
 impl Tool {
-    /// Runs it in a directory, so that no argument is a path that the user chose.
+    /// Runs the tool in `dir`, so that no argument is a path that the user chose.
     fn run(self, arguments: &[&str], dir: &Path) -> Result<Output> {
         // Users other than root do not have e2fsprogs in their path.
         let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".into()));

@@ -85,7 +85,7 @@ impl Snapshots {
         self.0.iter().find(|it| it.volumes.contains(&volume.id))
     }
 
-    /// Also removes what was downloaded of the snapshot.
+    /// Forgets a snapshot, and removes its partial downloads.
     pub fn forget(&mut self, id: &str, dir: &Path) {
         for volume in self.0.extract_if(.., |it| it.id == id).flat_map(|it| it.volumes) {
             // The download may not have started.

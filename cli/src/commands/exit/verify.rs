@@ -193,7 +193,7 @@ impl Verified {
     }
 }
 
-/// Finds early what the city would refuse. The city checks each upload itself.
+/// Checks early for contents that the city would refuse. The city also checks each upload itself.
 fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
     match item {
         Item::Image(it) if it.is_iso => Ok(()),

@@ -197,7 +197,7 @@ pub(crate) fn stalled(silence: Duration) -> CliError {
     .remedy("repeat the command when scpctl status is healthy; --timeout sets how long it waits")
 }
 
-/// Leaves holes where the piece has zeros.
+/// Writes a piece at offset `at`, leaving holes where it has zeros.
 pub(crate) fn write(to: &fs::File, at: u64, piece: &[u8]) -> io::Result<()> {
     let parts = (at..).step_by(HOLE_BYTES).zip(piece.chunks(HOLE_BYTES));
     parts

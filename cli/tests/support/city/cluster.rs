@@ -238,7 +238,7 @@ impl Connections for TestCluster {
         Ok(Box::new(ours))
     }
 
-    /// A guest that shouts back.
+    /// Connects to the same mock guest as the console.
     async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
         self.console(vm).await
     }

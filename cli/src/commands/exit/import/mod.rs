@@ -62,7 +62,7 @@ pub struct Args {
 #[derive(Serialize)]
 struct Report {
     project: String,
-    /// What the export lacks.
+    /// The items that the export omitted.
     not_exported: Vec<String>,
     /// What this import left out or changed.
     differences: Vec<String>,

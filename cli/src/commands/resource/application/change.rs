@@ -1,4 +1,4 @@
-//! What of an application can be changed by one request.
+//! Commands that change an application with a single request.
 
 use scp_client::v1::{self, AppChange, AppMount};
 use scp_model::app::CODE_DIR;

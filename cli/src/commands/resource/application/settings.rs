@@ -1,4 +1,4 @@
-//! `scpctl app settings`: what holds for all applications of the city.
+//! `scpctl app settings`: the settings for all applications of the city.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! How an application is shown.
+//! Output formatting for applications.
 
 use scp_client::v1;
 use scp_model::app::service::ARGUMENT_PREFIX;

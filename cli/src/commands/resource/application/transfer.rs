@@ -97,9 +97,9 @@ pub struct Blueprint {
     pub serving: Option<v1::AppServing>,
     pub databases: Vec<v1::CatalogDatabase>,
     pub shared: Vec<String>,
-    /// Applies only to a new application.
+    /// Whether the application is persistent. Applies only to a new application.
     pub is_persistent: bool,
-    /// Applies only to a new application.
+    /// The restriction to staff. Applies only to a new application.
     pub staff_only: Option<v1::StaffOnly>,
     pub variables: Vec<String>,
     pub cron: BTreeMap<String, v1::CronJob>,

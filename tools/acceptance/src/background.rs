@@ -9,7 +9,7 @@ use std::{
     thread::JoinHandle,
 };
 
-/// Ignores poisoning: the panic of a thread is reported where the thread is joined.
+/// Locks a mutex and ignores poisoning, because a thread's panic is reported where it is joined.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -48,7 +48,7 @@ impl<T: Send + Sync + 'static> Loops<T> {
         self
     }
 
-    /// Waits for the steps in progress.
+    /// Stops the threads, waits for their current steps, and returns the shared data.
     pub fn end(self) -> Arc<T> {
         self.shared.clone()
     }

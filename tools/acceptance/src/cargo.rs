@@ -16,11 +16,11 @@ pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tools/acceptance/ lies in the workspace")
 }
 
-/// A cargo command in the root.
+/// Builds a cargo command that runs in the workspace's root.
 pub fn cargo(args: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root()).args(args);
-    // What cargo told us of this crate would make build scripts run again, and all that depends on them.
+    // Drop the variables that cargo set for this crate. They would rerun build scripts, and rebuild their dependents.
     let ours = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(ours)) {
         command.env_remove(name);
@@ -28,7 +28,7 @@ pub fn cargo(args: &[&str]) -> Command {
     command
 }
 
-/// Runs to the end; what it says on stdout goes to stderr, because our stdout is for data.
+/// Runs a command to completion. Its stdout goes to stderr, because our stdout is for data.
 pub fn run(command: &mut Command) -> Result<()> {
     let shown: Vec<_> = command.get_args().map(|word| word.to_string_lossy().into_owned()).collect();
     let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status();
@@ -42,19 +42,19 @@ pub fn run(command: &mut Command) -> Result<()> {
 /// Set once `cargo xtask test` has compiled everything for its tests.
 static TESTS_ARE_BUILT: AtomicBool = AtomicBool::new(false);
 
-/// From now on programs are those that the tests run: they are compiled with what tests need of the crates that they
-/// depend on, and to compile them without it would compile all of those crates a second time.
+/// Makes later builds reuse the binaries compiled for the tests. Their dependencies have the features that
+/// tests need, so an ordinary build would compile all those crates again.
 pub fn use_programs_of_tests() {
     TESTS_ARE_BUILT.store(true, Ordering::Relaxed);
 }
 
-/// Compiles `scpd` and `scpctl`, and says where they are. `SCP_BINARIES` names a directory with others, for
-/// example of a release, that are used as they are.
+/// Compiles `scpd` and `scpctl`, and returns their paths. If `SCP_BINARIES` names a directory, its binaries
+/// are used instead, for example those of a release.
 pub fn build_binaries() -> Result<Binaries> {
     build_binaries_with(&[])
 }
 
-/// The same with further options for cargo.
+/// Like `build_binaries`, with further options for cargo.
 pub fn build_binaries_with(options: &[&str]) -> Result<Binaries> {
     if let Some(dir) = std::env::var_os("SCP_BINARIES").map(PathBuf::from) {
         return binaries_in(&dir);
@@ -65,7 +65,7 @@ pub fn build_binaries_with(options: &[&str]) -> Result<Binaries> {
 
 /// Compiles `scp-chaos`, and returns its path.
 pub fn build_chaos() -> Result<PathBuf> {
-    // With the other two, so that their dependencies have the same features.
+    // Build it together with `scpd` and `scpctl`, so that their dependencies have the same features.
     build_programs(&["--package", "scp-daemon", "--package", "scp-cli", "--package", "scp-chaos"], &[])?;
     Ok(target_dir()?.join("debug/scp-chaos"))
 }
@@ -76,7 +76,7 @@ fn build_programs(packages: &[&str], options: &[&str]) -> Result<()> {
     run(cargo(&["build", "--locked", "--bins"]).args(selected).args(options))
 }
 
-/// The two in a directory.
+/// Returns the paths of `scpd` and `scpctl` in a directory.
 pub fn binaries_in(dir: &Path) -> Result<Binaries> {
     let binaries = Binaries { scpd: dir.join("scpd"), scpctl: dir.join("scpctl") };
     for path in [&binaries.scpd, &binaries.scpctl] {
@@ -87,13 +87,13 @@ pub fn binaries_in(dir: &Path) -> Result<Binaries> {
     Ok(binaries)
 }
 
-/// What `cargo metadata` says of the workspace's own packages.
+/// Returns the output of `cargo metadata` for the workspace's own packages.
 pub fn metadata() -> Result<serde_json::Value> {
     let mut command = cargo(&["metadata", "--no-deps", "--format-version", "1", "--locked"]);
     serde_json::from_str(&scp_servers::output(&mut command)?).context("cargo metadata is not JSON")
 }
 
-/// A text file of the workspace.
+/// Reads a text file of the workspace.
 pub fn read(path: &str) -> Result<String> {
     std::fs::read_to_string(root().join(path)).with_context(|| format!("{path} cannot be read"))
 }

@@ -12,9 +12,9 @@ use scp_servers::wait_until;
 
 use crate::background::{KillOnDrop, lock};
 
-/// A guest under emulation boots in seconds on an idle machine.
+/// Timeout for a guest's boot, which takes seconds under emulation on an idle machine.
 const BOOT_WITHIN: Duration = Duration::from_secs(120);
-/// Typing at it is answered at once, unless the machine is very busy.
+/// Timeout for the guest's response to input, which is immediate unless the machine is very busy.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// Ctrl-], which leaves the console.
 const ESCAPE: u8 = 0x1d;
@@ -25,14 +25,14 @@ pub struct Console {
     child: KillOnDrop,
     keys: ChildStdin,
     shown: Arc<Mutex<Vec<u8>>>,
-    /// How much of what was shown has been waited for.
+    /// Length of the output that earlier waits have consumed.
     seen: usize,
-    /// So many times longer than usual everything may take.
+    /// Factor applied to every time limit.
     patience: u32,
 }
 
 impl Console {
-    /// `command` relays it, as `scpctl vm console NAME` does.
+    /// Opens a console that `command` relays, such as `scpctl vm console NAME`.
     pub fn open(command: &mut Command) -> Result<Self> {
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
         let mut child = command.spawn().context("what relays the console cannot be started")?;
@@ -49,7 +49,7 @@ impl Console {
         Ok(Self { child: KillOnDrop(child), keys, shown, seen: 0, patience: 1 })
     }
 
-    /// For a guest that is much slower than ours.
+    /// Sets the factor for all time limits, for a guest that is much slower than the test guest.
     pub fn be_patient(&mut self, times: u32) {
         self.patience = times;
     }
@@ -59,7 +59,7 @@ impl Console {
         String::from_utf8_lossy(&shown[self.seen.min(shown.len())..]).into_owned()
     }
 
-    /// Waits until one of the texts is shown after what was waited for before; says which.
+    /// Waits until one of the texts appears after the previous match, and returns its index.
     fn expect(&mut self, limit: Duration, texts: &[&str]) -> Result<usize> {
         let found = wait_until(limit * self.patience, || {
             let text = self.text();
@@ -82,7 +82,7 @@ impl Console {
 
     /// Logs in as root, unless a shell is there already.
     pub fn log_in(&mut self) -> Result<()> {
-        // A key makes a prompt that scrolled by appear again; before the guest is up it goes nowhere.
+        // A key press redisplays a prompt that has scrolled by, and is ignored before the guest is up.
         let mut asked = false;
         let begun = scp_servers::now();
         while !asked {
@@ -118,8 +118,8 @@ impl Console {
         self.expect(ANSWER_WITHIN, &["# "]).map(drop)
     }
 
-    /// Runs a command and gives what it wrote. The marks around it are put together by the guest's shell,
-    /// so the echo of what was typed is not taken for the answer.
+    /// Runs a command and returns its output. The guest's shell assembles the markers around the output, so
+    /// that the echo of the input is not mistaken for it.
     pub fn run(&mut self, command: &str) -> Result<String> {
         self.type_line(&format!("echo scp''-begin; {command}; echo scp''-end"))?;
         self.expect(ANSWER_WITHIN, &["scp-begin"])?;
@@ -130,13 +130,13 @@ impl Console {
         Ok(text.trim_end_matches("scp-end").trim().replace('\r', ""))
     }
 
-    /// Leaves it as a person does, and sees that it ends well.
+    /// Leaves the console with the escape key, and checks that the relay exits successfully.
     pub fn leave(mut self) -> Result<()> {
         self.keys.write_all(&[ESCAPE]).context("the console has ended")?;
         self.ends()
     }
 
-    /// Waits for the end of what relays it, and sees that it is a good one.
+    /// Waits for the relaying command to exit, and checks that it succeeded.
     pub fn ends(mut self) -> Result<()> {
         let ended = wait_until(ANSWER_WITHIN * self.patience, || self.child.0.try_wait().ok().flatten());
         match ended {
@@ -151,8 +151,8 @@ impl Console {
 mod tests {
     use super::*;
 
-    /// A guest made of a shell: it asks for a name, then echoes and answers commands that end as a
-    /// terminal ends them.
+    /// A shell script that imitates a guest: it asks for a login name, then echoes and answers commands that
+    /// have a terminal's line ending.
     const GUEST: &str = r#"
         line() { read -r -d $'\r' "$1"; }
         line key; printf 'boot noise\nweb login: '

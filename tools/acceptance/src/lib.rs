@@ -13,7 +13,7 @@ pub mod openapi;
 pub mod openstack;
 pub mod tunnels;
 
-// The programs, images and tools that they need.
+// The programs, images and tools that the scenarios need.
 mod background;
 pub mod cargo;
 mod console;

@@ -24,7 +24,7 @@ use crate::{
 };
 
 const SCRIPTS: &str = "tools/acceptance/openstack";
-/// `CLIENT` in `cloud.py`.
+/// Address of the client machine. It must equal `CLIENT` in `cloud.py`.
 const CLIENT: &str = "10.77.0.129";
 const CLIENTS: &str = "\
 python-openstackclient==10.5.0
@@ -34,7 +34,7 @@ osc-lib==4.7.1
 keystoneauth1==5.20.0
 ";
 const TEMPEST: &str = "tempest==47.0.0\n";
-/// It includes the collection `openstack.cloud`, which fails with the newest SDK: it uses `openstack.version` without an import.
+/// Ansible with a pinned SDK: its `openstack.cloud` uses `openstack.version` without an import, which fails with the newest.
 const ANSIBLE: &str = "ansible==12.3.0\nopenstacksdk==4.8.0\n";
 const HORIZON: &str = "\
 horizon==27.0.0

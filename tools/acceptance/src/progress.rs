@@ -13,7 +13,7 @@ pub fn name_step(name: &'static str) {
     STEP.set(name);
 }
 
-/// The start of a message.
+/// Returns the prefix of a progress message.
 pub fn prefix() -> String {
     let step = STEP.get();
     format!("[{:7.1} s{}{step}]", seconds(), if step.is_empty() { "" } else { " " })
@@ -24,7 +24,7 @@ pub fn seconds() -> f64 {
     BEGAN.get_or_init(scp_servers::now).elapsed().as_secs_f64()
 }
 
-/// One line of talk.
+/// Prints one progress line to stderr.
 #[macro_export]
 macro_rules! progress {
     ($($words:tt)*) => {

@@ -14,7 +14,7 @@ pub fn environment(name: &str, requirements: &str) -> Result<PathBuf> {
     if fs::read_to_string(&installed).ok().as_deref() != Some(requirements) {
         progress!("installing {} (once)", requirements.trim().replace('\n', ", "));
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&dir))?;
-        // Most modules are never imported, and the others are compiled on first use.
+        // Skip precompiling: most modules are never imported, and the others are compiled on first use.
         let pip = ["-m", "pip", "install", "--quiet", "--no-compile"];
         run(Command::new(&python).args(pip).args(requirements.lines()))?;
         fs::write(&installed, requirements)?;

@@ -35,7 +35,7 @@ pub fn binaries(commit: &str) -> Result<Binaries> {
     cargo::binaries_in(&dir)
 }
 
-/// A text file of the release.
+/// Reads a text file from a release's commit.
 pub fn read(commit: &str, path: &str) -> Result<String> {
     scp_servers::output(git().arg("show").arg(format!("{commit}:{path}")))
 }
@@ -46,7 +46,7 @@ fn git() -> Command {
     git
 }
 
-/// Puts the release's sources there, again if an earlier run was broken off.
+/// Extracts the release's sources into `source`, starting over after an interrupted run.
 fn check_out(commit: &str, source: &Path) -> Result<()> {
     let mut add = git();
     add.args(["worktree", "add", "--force", "--detach"]).arg(source).arg(commit);
@@ -58,14 +58,14 @@ fn check_out(commit: &str, source: &Path) -> Result<()> {
     })
 }
 
-/// In a target directory of its own, which goes with the sources. In today's, cargo would take the one's crates for the
-/// other's: it knows them by their place in the workspace, and by their age.
+/// Builds the release in its own target directory, which is removed with the sources. In a shared one, cargo
+/// would confuse old and current crates, because it identifies them by workspace path and modification time.
 fn build(source: &Path, dir: &Path) -> Result<()> {
     let target = source.join("target");
     let words =
         ["build", "--locked", "--package", "scp-node", "--package", "scp-cli", "--bins", "--target-dir"];
     cargo::run(cargo::cargo(&words).arg(&target).current_dir(source))?;
-    // Both appear at once: a copy that was broken off is not taken for a program.
+    // Publish both binaries atomically, so that an interrupted copy is never used.
     let new = dir.with_extension("new");
     fs::create_dir_all(&new).with_context(|| format!("{} cannot be made", new.display()))?;
     for name in ["scpd", "scpctl"] {

@@ -13,7 +13,7 @@ pub fn dir() -> PathBuf {
 /// Installs the lock file's packages into `web/node_modules`, which git ignores, unless they are there.
 pub fn install() -> Result<()> {
     let lock = cargo::read("web/package-lock.json")?;
-    // Inside `node_modules`, which `npm ci` deletes first, so that an interrupted installation is repeated.
+    // Keep the marker inside `node_modules`, which `npm ci` deletes first, so that an interrupted installation is repeated.
     let installed = dir().join("node_modules/.installed-lock");
     if fs::read_to_string(&installed).is_ok_and(|text| text == lock) {
         return Ok(());

@@ -30,10 +30,10 @@ use crate::{
 };
 
 const TURNS: usize = 5;
-/// Ours is to take a quarter of the time.
+/// Goal for our failover time, as a fraction of Patroni's.
 const GOAL: f64 = 0.25;
 const GOAL_S: f64 = 3.5;
-/// Patroni's own time limits add up to a minute.
+/// Timeout for a failover. Patroni's own timeouts add up to a minute.
 const BACK_WITHIN: Duration = Duration::from_secs(180);
 
 /// Whether `SCP_BENCH_DB` names that part, or is not set.
@@ -94,8 +94,8 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// The time from the loss of the primary's server to the next row that is safe. The server is back, and its member has
-/// everything, when this returns.
+/// Measures the time from the loss of the primary's server to the next committed row. Returns once the server
+/// is back and its member has resynced.
 fn lose_ours(city: &mut City, shop: &mut Shop) -> Result<f64> {
     let (_, witness) = guest_beside(city, shop.primary)?;
     let writer = Writer::start(city, shop, witness)?;
@@ -106,7 +106,7 @@ fn lose_ours(city: &mut City, shop: &mut Shop) -> Result<f64> {
     Ok(took)
 }
 
-/// `kill` ends the server that the client's rows go to.
+/// Returns the seconds from `kill`, which kills the primary's server, to the next acknowledged row.
 pub(super) fn time_to_next_row(writer: &Writer, kill: impl FnOnce() -> Result<()>) -> Result<f64> {
     writer.until(0, ROWS, BACK_WITHIN)?;
     let next_run = writer.next_run();

@@ -1,4 +1,4 @@
-//! What the proxy costs: pgbench on PostgreSQL, sysbench on MariaDB, and the time of a new connection to each.
+//! Measures the database proxy's overhead: pgbench on PostgreSQL, sysbench on MariaDB, and the time to connect to each.
 //!
 //! ```text
 //!   direct    the client is in the network of the primary's sandbox
@@ -30,7 +30,7 @@ const CONNECT: &str = "
 struct Load {
     engine: &'static str,
     process: &'static str,
-    /// In the names of its measures.
+    /// Name of the load generator, used in the names of the measurements.
     tool: &'static str,
     prepare: String,
     run: String,
@@ -96,16 +96,16 @@ pub(super) fn measure(city: &City) -> Result<Vec<Value>> {
     Ok(measures)
 }
 
-/// The two ways to a primary.
+/// The two routes to a primary: direct, and through the proxy.
 struct Ways<'a> {
     city: &'a City,
     shop: &'a Shop,
     witness: &'a str,
-    /// The pid of one of its processes.
+    /// The pid of one of the primary's processes.
     engine: String,
 }
 
-/// Events a second.
+/// Measured rates, in events per second.
 struct Rates {
     proxy: f64,
     direct: f64,
@@ -154,7 +154,7 @@ fn output(command: &mut Command) -> Result<String> {
     Ok(out.into_owned())
 }
 
-/// From the report of pgbench or of sysbench.
+/// Parses the rate from the report of pgbench or sysbench.
 fn rate(report: &str) -> Result<f64> {
     let number = |label: &str| -> Option<f64> {
         report.split_once(label)?.1.split_whitespace().next()?.trim_end_matches('s').parse().ok()

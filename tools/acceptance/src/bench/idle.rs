@@ -22,9 +22,9 @@ use crate::{
 const SHOPS: usize = 10;
 const SCPD_PERCENT_MAX: f64 = 5.0;
 const TOTAL_PERCENT_MAX: f64 = 10.0;
-/// The first backups finish in this time.
+/// Delay before measuring, in which the first backups finish.
 const SETTLE: Duration = Duration::from_secs(60);
-/// Includes the work that is done once a minute.
+/// Duration of the measurement. It is long enough to include work that runs once a minute.
 const WINDOW: Duration = Duration::from_secs(60);
 /// `USER_HZ`, the unit of times in `/proc`.
 const TICKS_PER_S: f64 = 100.0;

@@ -11,7 +11,7 @@ use crate::demo::database::Writer;
 const SERVERS: [&str; 3] = ["n4", "n5", "n6"];
 /// Where HAProxy listens.
 const PORT: &str = "5000";
-/// Used by nobody else, on servers of this machine alone.
+/// A fixed password is harmless here: these servers exist only on this machine, for this benchmark.
 const PASSWORD: &str = "measured";
 const DATA: &str = "/var/lib/scp";
 const UP_WITHIN: Duration = Duration::from_secs(180);
@@ -21,7 +21,7 @@ pub struct Patroni {
 }
 
 impl Patroni {
-    /// Returns when both replicas follow the primary.
+    /// Starts the cluster, and waits until both replicas follow the primary.
     pub fn start(city: &mut City) -> Result<Self> {
         let mut addresses = BTreeMap::new();
         for name in SERVERS {
@@ -65,7 +65,7 @@ impl Patroni {
         Ok(())
     }
 
-    /// Patroni's defaults for everything that decides how long a failover takes.
+    /// Builds Patroni's configuration, with defaults for all settings that affect the failover time.
     fn config(&self, name: &str) -> String {
         let own = &self.addresses[name];
         let members: Vec<String> =
@@ -96,7 +96,7 @@ postgresql:
         )
     }
 
-    /// As in Patroni's own example.
+    /// Builds HAProxy's configuration, as in Patroni's own example.
     fn haproxy(&self) -> String {
         let servers: String = self
             .addresses
@@ -122,7 +122,7 @@ listen primary
         )
     }
 
-    /// Through HAProxy on a server.
+    /// Runs a statement through the HAProxy on `server`.
     fn query(&self, city: &City, server: &str, statement: &str) -> Result<String> {
         let words = ["psql", "-qAt", "-h", "127.0.0.1", "-p", PORT, "-U", "postgres", "-c", statement];
         let mut command = city.command(server, &words)?;
@@ -143,7 +143,7 @@ listen primary
         found.with_context(|| format!("{address} is no server of Patroni's"))
     }
 
-    /// The time from the loss of the primary's server to the next row that is safe.
+    /// Measures the time from the loss of the primary's server to the next committed row.
     pub fn lose_primary(&self, city: &mut City) -> Result<f64> {
         let primary = self.primary(city)?;
         let witness = SERVERS.into_iter().find(|name| *name != primary).context("there are three")?;
@@ -160,7 +160,7 @@ listen primary
     }
 }
 
-/// The last thing that Patroni said on a server.
+/// Returns the end of Patroni's log on a server.
 fn log_of(dir: &Path) -> String {
     let text = fs::read_to_string(dir.join("patroni.log")).unwrap_or_default();
     text.lines().last().unwrap_or("it said nothing").to_owned()

@@ -5,19 +5,19 @@ use anyhow::{Context, Result};
 use super::server::{Server, WITHIN_S};
 
 const GATEWAY: &str = "203.0.113.9";
-/// The only one that the range has beside the gateway.
+/// The floating IP: the only address in the range besides the gateway's.
 const FLOATING: &str = "203.0.113.10";
-/// With a dash, which the kernel's name for it doubles.
+/// Path of the logical volume. Its name has a dash, which the device mapper doubles.
 const LOGICAL_VOLUME: &str = "/dev/spare/for-vms";
 
-/// Waits until a guest is up for that time. Before, it would not hear the power button either.
+/// Waits until a guest has finished boot number `times`. Before that, it would ignore the power button.
 pub fn has_started(server: &mut Server, vm: &str, times: u8) -> Result<()> {
     server.until(&format!("scpctl vm log {vm} | grep 'start number {times}'")).map(drop)
 }
 
-/// Stopped and started, it has a volume with what it wrote before.
+/// Checks that the old release's VM, after a stop and a start, has a volume with its earlier data.
 pub fn vm_of_the_release_keeps_its_disk(n1: &mut Server) -> Result<()> {
-    // It ignores its power button. The setting needs the current format level.
+    // Shorten the timeout, because the guest ignores its power button. The setting needs the current format level.
     n1.until("scpctl vm shutdown-timeout old 30s")?;
     n1.type_in("scpctl vm stop old --wait && scpctl vm start old")?;
     has_started(n1, "old", 2)?;
@@ -29,12 +29,12 @@ pub fn join(n1: &mut Server, n2: &mut Server) -> Result<()> {
     let join = said.lines().find_map(|line| line.get(line.find("scpctl join ")?..));
     let join = join.with_context(|| format!("no command is named: {said}"))?;
     n2.type_in(&format!("{join} --zone cellar --timeout {WITHIN_S}"))?;
-    // To encrypt an image takes all that an emulated processor has: questions would time out meanwhile.
+    // Wait for the image: encrypting it saturates the emulated CPU, so other requests would time out meanwhile.
     n1.until("scpctl image show guest | grep 'n2: held'")?;
     n1.until("scpctl node list | grep 'n2 .* up .* ago'").map(drop)
 }
 
-/// Of all that LVM has on `n1`, only a volume is taken.
+/// Checks that a logical volume on `n1` can be added as a disk, but not a physical volume or a thin pool.
 pub fn add_logical_volume(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n1.type_in("vgcreate spare /dev/vdc && lvcreate --name for-vms --size 12G spare")?;
     n1.type_in("lvcreate --thinpool pool --size 12G spare")?;
@@ -46,7 +46,7 @@ pub fn add_logical_volume(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n1.refuses("scpctl storage add n1 /dev/vdc --yes", "which holds volumes").map(drop)
 }
 
-/// `old` has left `n1` before that goes, and `n1` returns with its disk and takes VMs again.
+/// Restarts `n1`. Checks that VM `old` moves away first, and that `n1` returns with its disk and accepts VMs.
 pub fn restart_node(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.shows(&format!("scpctl node restart n1 --yes --timeout {WITHIN_S}"), "n1 is back")?;
     n1.console.log_in_after_boot()?;
@@ -57,7 +57,7 @@ pub fn restart_node(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.shows("virsh list", "running").map(drop)
 }
 
-/// `web`, of the image and the flavor that the release stored: on `n2`, with a copy of its disk on the logical volume of `n1`.
+/// Creates VM `web` on `n2` from the old release's image and flavor, with a replica on the logical volume of `n1`.
 pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
     let range = format!("203.0.113.8/30 --gateway {GATEWAY} --exclude {GATEWAY}");
     n2.type_in(&format!("scpctl external-network create public --range {range}"))?;
@@ -68,8 +68,8 @@ pub fn create_vm(n1: &mut Server, n2: &mut Server) -> Result<()> {
     web_answers(n2, n1)
 }
 
-/// systemd shuts `web` down with `n2`. Taken for its owner's wish, that would leave it off. `old` ignores its power button, and
-/// is off long before the city would start it elsewhere.
+/// Reboots `n2`. systemd shuts `web` down, which must not count as a stop by its owner. `old` ignores its
+/// power button, and is off long before the city would start it elsewhere.
 pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     n2.console.restart()?;
     n2.shows("journalctl --boot -1 --unit scpd | grep guest", "is switched off")?;
@@ -79,13 +79,13 @@ pub fn reboot(n1: &mut Server, n2: &mut Server) -> Result<()> {
     web_answers(n2, n1)
 }
 
-/// `last`, for a purge to end.
+/// Creates VM `last`, which a later purge has to stop.
 pub fn create_vm_on_first(n1: &mut Server) -> Result<()> {
     n1.type_in("scpctl node cordon n2 && scpctl vm create last --image tiny --flavor mini")?;
     has_started(n1, "last", 1)
 }
 
-/// It runs on `server`, confined, and answers the gateway: a namespace of the other server, with a card of its own on the cable.
+/// Checks that `web` runs confined on `server`, and answers the gateway: a namespace on `other` with its own NIC.
 fn web_answers(server: &mut Server, other: &mut Server) -> Result<()> {
     let guests = "virsh list --name | xargs -n 1 virsh dominfo";
     server.shows(&format!("{guests} | grep --count 'Security label: *libvirt-.*enforcing'"), "2")?;

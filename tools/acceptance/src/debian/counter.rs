@@ -4,7 +4,7 @@
 pub const USER_DATA: &str =
     "#!/bin/sh\necho >> /disk/starts\nsync\necho \"start number $(wc -l < /disk/starts)\" > /dev/console\n";
 
-/// The BIOS runs it at 0x7c00, with the disk's number in `dl`.
+/// Machine code of the boot sector. The BIOS runs it at 0x7c00, with the disk's number in `dl`.
 const BOOT_SECTOR: &[&[u8]] = &[
     &[0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0], // xor ax, ax; mov ds, ax; mov es, ax
     &[0xfe, 0x06, 0x4d, 0x7c],             // inc byte [0x7c4d]: the digit of the text
@@ -16,7 +16,7 @@ const BOOT_SECTOR: &[&[u8]] = &[
     &[0xfa, 0xf4],                         // cli; hlt
 ];
 
-/// A raw image that does nothing else. Emulated twice over, Linux takes minutes to start, and only an address needs it.
+/// Builds a raw image that only counts boots. Linux takes minutes under nested emulation, so only network tests use it.
 pub fn tiny_image() -> Vec<u8> {
     let mut image = BOOT_SECTOR.concat();
     image.resize(0x40, 0);

@@ -9,20 +9,20 @@ use super::{
 
 pub const APT: &str = "DEBIAN_FRONTEND=noninteractive apt-get -qq";
 
-/// Today's packages, which start no server of Debian's.
+/// Installs the current packages, and checks that they start no PostgreSQL, MariaDB or dnsmasq service.
 pub fn packages(server: &mut Server) -> Result<()> {
     server.type_in(&format!("{APT} install /mnt/*.deb"))?;
     server.type_in("! ps -C postgres,mariadbd,dnsmasq")?;
     server.type_in("systemctl is-active scpd").map(drop)
 }
 
-/// Each option is refused while `scpd` runs without it, and holds after what the refusal says to type. Afterwards the server
-/// is in no city again.
+/// Checks that `init` refuses each option while `scpd` runs without it, and that the suggested command fixes
+/// that. Leaves the server without a city.
 pub fn init_with_options(server: &mut Server) -> Result<()> {
     const INIT: &str = "scpctl init --city trial --country PT";
     const OPTIONS: [&str; 3] = ["--data-dir ./x", "--config x.toml", "--listen 192.0.2.99"];
     server.type_in("ip address add 192.0.2.99/24 dev eth0 && echo 'zone = \"attic\"' > x.toml")?;
-    // The first is asked of one that `init` has systemd start.
+    // Stop `scpd`, so that the first option is tested with a daemon that `init` starts through systemd.
     server.type_in("systemctl stop scpd")?;
     for option in OPTIONS {
         let refusal = server.refuses(&format!("{INIT} {option}"), "scpd runs already")?;
@@ -37,7 +37,7 @@ pub fn init_with_options(server: &mut Server) -> Result<()> {
         .map(drop)
 }
 
-/// The release, installed as its own documents say, with a city and the VM `old`.
+/// Installs the old release as its documents describe, and creates a city with the VM `old`.
 pub fn release_with_a_city(server: &mut Server) -> Result<()> {
     server.type_in("cp /mnt/scpd /mnt/scpctl /usr/local/bin && cp /mnt/scpd.service /etc/systemd/system/")?;
     server.type_in(&format!("echo 'SCPD_FLAGS=--listen {}' > /etc/default/scpd", server.address))?;
@@ -46,14 +46,14 @@ pub fn release_with_a_city(server: &mut Server) -> Result<()> {
     server.type_in("scpctl init --city agueda --country PT")?;
     server.type_in("scpctl image add /mnt/guest.qcow2 --name guest --public --wait")?;
     server.type_in("scpctl image add /mnt/tiny.img --name tiny --public --wait")?;
-    // The servers are small ones.
+    // Use a small flavor, because the emulated servers are small.
     server.type_in("scpctl flavor create mini --vcpus 1 --memory 256MiB --disk 1GiB")?;
     server
         .type_in(&format!("scpctl vm create old --image tiny --flavor mini --wait --timeout {WITHIN_S}"))?;
     city::has_started(server, "old", 1)
 }
 
-/// Today's packages over the release: the flags stay, and the VM notices nothing.
+/// Installs the current packages over the old release. Checks that the flags stay and the VM keeps running.
 pub fn upgrade(server: &mut Server) -> Result<()> {
     const GUEST: &str = "pgrep --full 'qemu-system.*guest='";
     let process = server.type_in(GUEST)?;
@@ -68,14 +68,14 @@ pub fn upgrade(server: &mut Server) -> Result<()> {
     server.shows(GUEST, &process).map(drop)
 }
 
-/// Where nobody can be asked.
+/// Checks that a non-interactive purge keeps the running VM and the data.
 pub fn purge_keeps_vm_and_data(server: &mut Server) -> Result<()> {
     server.shows(&format!("{APT} purge scpd"), "/var/lib/scp was not removed")?;
     server.shows("virsh list", "running")?;
     server.type_in("test -d /var/lib/scp/raft && test ! -e /etc/default/scpd").map(drop)
 }
 
-/// Also while a guest runs, and a disk for volumes is mounted below the data.
+/// Checks that a purge removes the data on request, even with a running guest and a volume disk mounted below it.
 pub fn purge_removes_data_on_request(server: &mut Server) -> Result<()> {
     server.type_in("echo 'scpd scpd/remove-data boolean true' | debconf-set-selections")?;
     server.type_in(&format!("{APT} purge scpd"))?;

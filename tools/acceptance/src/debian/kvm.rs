@@ -16,13 +16,13 @@ use super::{
 };
 use crate::guest;
 
-/// QEMU's EPYC has KVM too, but takes twice as long to boot.
+/// CPU models of the two servers. QEMU's EPYC supports KVM too, but takes twice as long to boot.
 pub const PROCESSORS: [&str; 2] = [
     "Opteron_G3,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+aes,+pclmulqdq,+movbe",
     "Opteron_G3,+svm,+npt,+ssse3,+sse4.1,+sse4.2,+aes,+pclmulqdq",
 ];
 
-/// User data. It counts its boots and its writes in the share, and prints them with the processor flags in question.
+/// User data of a guest that counts its boots and its writes to the share, and prints them with the tested CPU flags.
 const WRITER: &str = r#"#!/bin/sh
 mkdir /share
 until mount -t nfs4 -o vers=4.1,hard,timeo=20,addr=ADDRESS ADDRESS:/ /share 2>/dev/console; do sleep 10; done
@@ -34,7 +34,7 @@ while sleep 10; do
     echo "boots $(wc -l < /share/boots), lost $((written - $(wc -l < /share/lines))), flags $flags." > /dev/console
 done &
 "#;
-/// The guest has the flag that both servers have, and neither that of `n1` alone nor nested virtualisation.
+/// Expected output: the guest has the CPU flag common to both servers, but neither MOVBE nor nested virtualisation.
 const WRITER_IS_WELL: &str = "boots 1, lost 0, flags aes\\.";
 
 pub fn supply(files: &Path) -> Result<()> {
@@ -68,7 +68,7 @@ fn install(server: &mut Server) -> Result<()> {
     server.until("test -S /run/scp/scpd.sock").map(drop)
 }
 
-/// Both start on `n1`, whose processor has more than that of `n2`.
+/// Creates both guests on `n1`, whose CPU has more features than that of `n2`.
 fn create_guests(n1: &mut Server) -> Result<()> {
     n1.type_in("scpctl image add /mnt/tiny.img --name tiny --wait")?;
     n1.type_in("scpctl flavor create mini --vcpus 1 --memory 256MiB --disk 1GiB")?;
@@ -86,7 +86,7 @@ fn create_guests(n1: &mut Server) -> Result<()> {
     n1.type_in("scpctl node uncordon n2").map(drop)
 }
 
-/// Both guests run on this server under KVM and AppArmor, and `office` writes to its share.
+/// Checks that both guests run on this server under KVM and AppArmor, and that `office` writes to its share.
 fn run_under_kvm(server: &mut Server) -> Result<()> {
     server.until(&format!("scpctl vm log office | grep '{WRITER_IS_WELL}'"))?;
     server.type_in("virsh list --name | xargs -n 1 virsh dumpxml > guests.xml")?;

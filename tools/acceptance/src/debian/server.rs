@@ -11,15 +11,15 @@ use scp_servers::{now, pause, wait_until};
 use super::disk::Machine;
 use crate::{console::Console, progress};
 
-/// So many times longer than in our own small guest everything may take.
+/// Factor applied to the console's time limits, which are meant for the small test guest.
 const PATIENCE: u32 = 60;
-/// Enough for a guest to start that is emulated within an emulated server.
+/// Timeout for waits. It is long enough for a guest to boot under nested emulation.
 pub const WITHIN_S: u64 = 1_200;
-/// Each look takes processor time from what is waited for.
+/// Poll interval. It is long, because each poll takes CPU time from the awaited work.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const SPARE_BYTES: u64 = 32 << 30;
-/// Without the guards against speculation, which cost an emulated processor half of its time. The kernel's messages
-/// would get between what commands answer. On a busy machine, systemd would give up on the console after 90 seconds.
+/// Kernel command line. Mitigations are off, because they halve the emulated CPU's speed. Kernel messages are off,
+/// because they would mix with command output. systemd's 90 s timeout for the console is too short on a busy machine.
 const KERNEL_WORDS: &str = "root=/dev/vda rw console=ttyS0 quiet loglevel=1 mitigations=off net.ifnames=0 \
                             systemd.default_timeout_start_sec=900 systemd.default_device_timeout_sec=900";
 
@@ -28,11 +28,11 @@ pub struct Server {
     pub name: String,
     pub address: String,
     pub console: Console,
-    /// A step failed, and the day went on by hand.
+    /// Whether a step failed, and the test was continued manually.
     pub has_failed: bool,
 }
 
-/// `n1` and `n2`. What they write to their disks is gone with them.
+/// Boots `n1` and `n2`. Their disk writes are discarded when they exit.
 pub fn boot_two(machine: &Machine, processors: [&str; 2], brought: &Path, dir: &Path) -> Result<[Server; 2]> {
     let (spare, cable) = (dir.join("spare"), dir.join("cable"));
     File::create(&spare)
@@ -66,7 +66,7 @@ pub fn boot_two(machine: &Machine, processors: [&str; 2], brought: &Path, dir: &
 }
 
 impl Server {
-    /// The exit code, and what it wrote. It has no terminal, so that it neither asks nor draws.
+    /// Returns a command's exit code and output. It runs without a terminal, so it neither prompts nor animates.
     fn run(&mut self, command: &str) -> Result<(u8, String)> {
         let line = format!("{{ {command}; }} < /dev/null &> /run/said; echo $?; cat /run/said");
         let said = self.console.run(&line)?;
@@ -89,17 +89,17 @@ impl Server {
         Ok(said.to_owned())
     }
 
-    /// Types a command, and sees that it ends well.
+    /// Runs a command, and checks that it succeeds.
     pub fn type_in(&mut self, command: &str) -> Result<String> {
         self.shows(command, "")
     }
 
-    /// The same, and that it writes this.
+    /// Runs a command, and checks that it succeeds and prints `text`.
     pub fn shows(&mut self, command: &str, text: &str) -> Result<String> {
         self.ends_with(command, 0, text)
     }
 
-    /// Sees that `scpctl` refuses it, for this reason.
+    /// Checks that `scpctl` refuses a command for this reason.
     pub fn refuses(&mut self, command: &str, reason: &str) -> Result<String> {
         self.ends_with(command, 5, reason)
     }
@@ -113,7 +113,7 @@ impl Server {
         self.fail(command, &format!("{said}\nexit code {ended}; expected were {code} and {text:?}"))
     }
 
-    /// Types it again and again, until it ends well.
+    /// Repeats a command until it succeeds.
     pub fn until(&mut self, command: &str) -> Result<String> {
         let begun = now();
         progress!("{}# until {command}", self.name);
@@ -126,7 +126,7 @@ impl Server {
         }
     }
 
-    /// In any boot. The first command proves that the journal has AppArmor's messages.
+    /// Checks that AppArmor denied nothing in any boot. The first command proves that the journal has its messages.
     pub fn apparmor_denied_nothing(&mut self) -> Result<()> {
         self.shows("journalctl --grep apparmor= --lines 1", "apparmor=")?;
         let denied = self.type_in("journalctl --quiet --grep 'apparmor=.DENIED' || true")?;

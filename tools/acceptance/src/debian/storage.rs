@@ -67,7 +67,7 @@ fn add_lun(n1: &mut Server, san: &mut Server) -> Result<()> {
     n1.refuses(&add(3, "right"), "--overwrite")?;
     n1.type_in("! iscsiadm --mode session && ! iscsiadm --mode node")?;
     n1.type_in(&add(1, "right"))?;
-    // The record keeps the password that works: the next boot needs it.
+    // A wrong password must not replace the stored one, which the next boot needs.
     n1.refuses(&add(3, "wrong"), "--overwrite")?;
     n1.until(&format!("findmnt {LUN} && ! ls /dev/disk/by-path/*-lun-[23]"))?;
     n1.shows("scpctl storage list", "(SAN default)")?;
@@ -77,7 +77,7 @@ fn add_lun(n1: &mut Server, san: &mut Server) -> Result<()> {
     san.shows("head -n 1 /srv/lun3", "minutes").map(drop)
 }
 
-/// The volume is on the LUN, because that is the only added disk. `host` logs in as the manual describes.
+/// Exports a volume, which is on the LUN as the only added disk. `host` logs in as the manual describes.
 fn export_volume(n1: &mut Server, host: &mut Server) -> Result<()> {
     n1.type_in(&format!("scpctl external-network create hall --range {PORTAL}/32"))?;
     n1.type_in(&format!(
@@ -114,9 +114,9 @@ fn create_and_grow_logical_volume(n1: &mut Server) -> Result<()> {
     n1.refuses(&format!("{ADD} spare --size 10GiB"), "can only grow").map(drop)
 }
 
-/// `n1` logs in to its SAN again, and `host` to the export. Nobody types anything for that.
+/// Checks that after a reboot `n1` logs in to its SAN, and `host` to the export, without manual steps.
 fn reboot(n1: &mut Server, host: &mut Server) -> Result<()> {
-    // As ifupdown does on a standard installation. The kernel's command line has configured this interface.
+    // Take the interface down at shutdown, as ifupdown normally does. Here the kernel's command line has configured it.
     let network = "-p RemainAfterExit=yes -p Before=network.target -p ExecStop='ip link set eth0 down'";
     n1.type_in(&format!("systemd-run {network} true"))?;
     // The kernel's log has the end of the shutdown, which the journal misses.

@@ -31,11 +31,11 @@ use crate::{
 const USER: &str = "demo";
 const CLIENT: &str = "10.77.0.203";
 const VISITOR: &str = "10.77.0.204";
-/// Below the ports that the servers use for outgoing connections and for load balancers.
+/// Candidate ports for the router, below those that servers use for outgoing connections and load balancers.
 const ROUTER_PORTS: std::ops::Range<u16> = 9443..9543;
-/// In the run's directory: the console's URL and login.
+/// File in the run's directory with the console's URL and login.
 const LOGIN_FILE: &str = "console.json";
-/// A regular expression that selects tasks by their names.
+/// Environment variable with a regular expression that selects tasks by name.
 const SELECTION: &str = "SCP_CONSOLE_TASKS";
 const GOALS: Goals = &[
     ("console_tasks", Goal::AtLeast(35)),
@@ -69,7 +69,7 @@ pub fn open(city: &City) -> Result<Value> {
     Ok(login)
 }
 
-/// Gives applications URLs that this machine's browser can open: names below `localhost`, and one port here and there.
+/// Gives applications URLs that the host's browser can open: names below `localhost`, with the same port on both sides.
 pub fn open_applications(city: &City) -> Result<()> {
     let listener = forward::listen(ROUTER_PORTS)?;
     let port = listener.local_addr()?.port();
@@ -89,7 +89,7 @@ pub fn invite(login: &Value) {
     );
 }
 
-/// The test step: on the city that the step `demo` kept, or else on a new one.
+/// Runs the test step `console`, on the city that the step `demo` kept, or else on a new one.
 pub fn check() -> Result<()> {
     if let Ok(mut city) = City::kept() {
         return drive(&mut city, "test")?.verdict;
@@ -98,7 +98,7 @@ pub fn check() -> Result<()> {
     city.run(|city| prepare(city).and_then(|()| drive(city, "test")?.verdict))
 }
 
-/// `demo import`, on servers that are still off.
+/// Runs `demo import`. The servers must still be off.
 pub fn import(city: &mut City, _: args::Demo) -> Result<()> {
     packages::install(&[Step::Browser])?;
     fs::copy(guest::foreign::ova()?, city.share().join("registry.ova"))
@@ -107,10 +107,10 @@ pub fn import(city: &mut City, _: args::Demo) -> Result<()> {
     drive(city, "import")?.verdict
 }
 
-/// `demo console`, on servers that are still off.
+/// Runs `demo console`. The servers must still be off.
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     packages::install(&[Step::Browser, Step::Firefox, Step::Disaster, Step::Runtimes])?;
-    // For web/test/services.sh.
+    // web/test/services.sh needs an SSH server.
     packages::unpack("openssh-server", &city.share().join("openssh"))?;
     std::os::unix::fs::symlink(crate::openstack::install_minio()?, city.bin().join("minio"))?;
     // Without KVM, the manual's pictures would otherwise show the warning about emulation.
@@ -134,7 +134,7 @@ pub fn replay() -> Result<()> {
     drive(&mut City::kept()?, "kept")?.verdict
 }
 
-/// What the tour's city has too.
+/// Sets up a city like the tour's, with a guest image, a public network and application URLs.
 fn prepare(city: &mut City) -> Result<()> {
     let mut timeline = Timeline::begin();
     super::found(city, &mut timeline)?;
@@ -143,7 +143,7 @@ fn prepare(city: &mut City) -> Result<()> {
     open_applications(city)
 }
 
-/// A script that fails still reports its figures.
+/// The script's result. A script that fails still reports its figures.
 struct Report {
     figures: Value,
     verdict: Result<()>,

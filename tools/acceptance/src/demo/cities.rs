@@ -29,7 +29,7 @@ const GOALS: Goals = &[
     ("tamper_found", Goal::True),
     // Cities that accepted a change while they did not reach each other.
     ("writable_while_cut", Goal::Exactly(2)),
-    // From suspending the treaty in one city to the first refusal in the other.
+    // Time from suspending the treaty in one city to the first refusal in the other.
     ("suspended_s", Goal::AtMost(5.0)),
 ];
 
@@ -66,7 +66,7 @@ fn begin(city: &City, [first, second]: [&str; 2], name: &str, country: &str) -> 
     city.join(first, &[second])
 }
 
-/// Each administrator types one command after the other; the file goes by mail.
+/// Signs a treaty as two administrators would, passing its file back and forth.
 fn agree(city: &City) -> Result<()> {
     let invite = ["federate", "invite", "manchester", "--until", "2099-12-31", "--data", "personal"];
     let terms = ["--allow", "status,nodes,images", "--controller", "Câmara Municipal, Praça do Município"];
@@ -77,7 +77,7 @@ fn agree(city: &City) -> Result<()> {
     city.scpctl("n1", &["federate", "accept", "treaty-with-manchester.signed.txt", "--yes"]).map(drop)
 }
 
-/// From a server that signed nothing.
+/// Queries both cities from a server that took no part in signing the treaty.
 fn ask(city: &City, figures: &mut Figures) -> Result<()> {
     let answers = wait_until(SOON, || city.ask("n2", &["--all-cities", "status"]).ok());
     let answers = answers.context("the cities do not both answer")?;
@@ -97,19 +97,19 @@ fn copy_an_image(city: &City, figures: &mut Figures) -> Result<()> {
     ] {
         city.scpctl("n1", words)?;
     }
-    // The copy keeps its class, so the project that receives it has to have one for it.
+    // The copy keeps its data class, so the receiving project must allow that class.
     city.scpctl("n3", &["project", "policy", "default", "--class", "public,internal,personal"])?;
     let pull = || city.scpctl("n4", &["image", "pull", "agueda:register"]);
     let refused = pull().err().map(|error| error.to_string()).unwrap_or_default();
     progress!("manchester receives: {}", refused.lines().next().unwrap_or("nothing"));
     figures.set("refused_by_policy", refused.contains("clause 1"));
     city.scpctl("n1", &["project", "policy", "citizens", "--clause", "personal:eea,adequacy"])?;
-    // The other server hears of it a moment later.
+    // Retry, because the other server applies the change a moment later.
     let pulled = wait_until(SOON, || pull().ok());
     pulled.context("the image is not copied though its policy allows it").map(drop)
 }
 
-/// The other city has the authority's certificate from before, and asks nobody.
+/// Signs the data locations in one city, and verifies them in the other with only the CA's certificate.
 fn sign(city: &City, figures: &mut Figures) -> Result<()> {
     city.scpctl("n1", &["where", "--signed", "where.txt"])?;
     let authority = city.scpctl("n1", &["context", "show", "--ca"])?;
@@ -124,7 +124,7 @@ fn sign(city: &City, figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// No packet gets from one city to the other.
+/// Blocks all packets between the two cities.
 fn cut(city: &mut City, figures: &mut Figures) -> Result<()> {
     let others: Vec<String> =
         AGUEDA.iter().map(|name| Ok(city.server(name)?.address.clone())).collect::<Result<_>>()?;
@@ -157,7 +157,7 @@ fn suspend(city: &City, figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// Somebody with access to the disk changes what was done.
+/// Alters the audit log on a server's disk, and checks that this is detected.
 fn tamper(city: &City, figures: &mut Figures) -> Result<()> {
     let verify = || city.scpctl("n2", &["audit", "verify"]);
     verify().context("the audit log is said to be changed, and was not")?;

@@ -11,16 +11,16 @@ use scp_servers::{now, pause, wait_until};
 
 use super::common::longest_gap;
 
-/// Real clients have their own processors.
+/// Nice value of the clients. They get priority, because real clients have their own processors.
 const NICENESS: i32 = -10;
 
 pub struct Write<C> {
     pub client: C,
-    /// Each client counts from 1.
+    /// Sequence number of the write. Each client counts from 1.
     pub number: u64,
     pub started: Instant,
     pub ended: Instant,
-    /// None: the write was acknowledged.
+    /// `None` if the write was acknowledged.
     pub error: Option<String>,
 }
 
@@ -32,7 +32,7 @@ impl<C> Write<C> {
     }
 }
 
-/// In the order of their ends.
+/// All writes, in the order in which they ended.
 pub struct Writes<C>(pub Vec<Write<C>>);
 
 impl<C> Default for Writes<C> {
@@ -73,11 +73,11 @@ impl<C: Copy + Eq> Writes<C> {
 
 #[derive(Clone, Copy)]
 pub struct Pace {
-    /// Between the starts of two writes, at least.
+    /// Minimum time between the starts of two writes.
     pub interval: Duration,
     /// A client starts its next write beside one that has taken this long, so a dead connection does not hide a recovery.
     pub overlap_after: Duration,
-    /// Of one client. Without a limit, a service that is slow for a while may never catch up.
+    /// Maximum concurrent writes of one client. Without a limit, a service that is slow for a while may never catch up.
     pub in_flight_max: usize,
 }
 

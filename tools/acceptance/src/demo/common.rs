@@ -21,13 +21,13 @@ pub fn create_guest(city: &City, name: &str, options: &[&str]) -> Result<Value> 
     city.ask("n1", &[&create, options].concat())
 }
 
-/// Runs a command in such a VM.
+/// Runs a command over SSH in a VM from `create_guest`.
 pub fn ssh(city: &City, vm: &str, command: &str) -> Result<String> {
     let output = city.scpctl("n1", &["vm", "ssh", "-i", "me.key", &format!("root@{vm}"), command])?;
     Ok(output.trim().to_owned())
 }
 
-/// Repeats that until it succeeds.
+/// Repeats a command over SSH until it succeeds, for at most `limit`.
 pub fn ssh_within(limit: Duration, city: &City, vm: &str, command: &str) -> Result<String> {
     wait_until(limit, || ssh(city, vm, command).ok()).with_context(|| format!("{vm} does not run: {command}"))
 }

@@ -27,7 +27,7 @@ use super::{
 };
 
 const WRITER: &str = include_str!("writer.sh");
-/// Rows before the server dies, and after.
+/// Number of rows written before the server dies, and again after.
 pub const ROWS: usize = 600;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(90);
 
@@ -40,7 +40,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
 #[derive(Clone)]
 pub struct Shop {
     pub name: String,
-    /// The one in it that is used.
+    /// Name of the logical database that the client uses.
     pub inner: String,
     engine: &'static str,
     pub address: String,
@@ -57,7 +57,7 @@ impl Shop {
         Self::known(city, engine, &name, &made)
     }
 
-    /// The one that was asked for, or restored, with what was told of it.
+    /// Builds the client's view of a created or restored database from `made`, the output of `scpctl`.
     fn known(city: &City, engine: &'static str, inner: &str, made: &Value) -> Result<Self> {
         let name = made["name"].as_str().context("a database has no name")?.to_owned();
         let primary = server_of(&made["primary"])?;
@@ -73,12 +73,12 @@ impl Shop {
         format!("{}.pem", self.name)
     }
 
-    /// A program behind the router of the guests on a server.
+    /// Builds a command that runs in the namespace of the guests' router on `server`.
     pub fn client(&self, city: &City, server: &str, words: &[&str]) -> Result<std::process::Command> {
         let list =
             city.command(server, &["ip", "netns", "list"])?.output().context("ip cannot be started")?;
         let list = String::from_utf8_lossy(&list.stdout).into_owned();
-        // Each network has a router of its own there.
+        // The server has one router for each network, so find this database's.
         let is_ours = |router: &&str| {
             let asked = city.command(server, &["ip", "netns", "exec", router, "ip", "-oneline", "address"]);
             asked
@@ -89,12 +89,12 @@ impl Shop {
         let find = || routers.clone().filter(|it| it.starts_with("scp-router")).find(is_ours);
         let router =
             wait_until(SOON, find).with_context(|| format!("{} is not on {server}", self.address))?;
-        // The address is the router's own there.
+        // Bring loopback up, because the database's address is local to the router.
         let up = ["sh", "-c", "ip link set lo up; exec \"$@\"", "sh"];
         let mut command =
             city.command(server, &[&["ip", "netns", "exec", router][..], &up, words].concat())?;
         command.env("PGPASSWORD", &self.password).stdin(Stdio::null());
-        // Whoever answers has to prove that it is the database.
+        // Require the server to prove its identity with the database's certificate.
         command.env("PGSSLMODE", "verify-full").env("PGSSLROOTCERT", self.authority());
         Ok(command)
     }
@@ -115,7 +115,7 @@ impl Shop {
         output_of(&format!("{statement:?}"), &mut self.client(city, server, &words)?)
     }
 
-    /// Waits until both replicas have everything, and takes note of who is the primary now.
+    /// Waits until both replicas are in sync, and records the current primary.
     pub fn wait_whole(&mut self, city: &City, witness: &str) -> Result<()> {
         let whole = wait_until(SOON, || {
             let shown = city.ask(witness, &["db", "show", &self.name]).ok()?;
@@ -127,7 +127,7 @@ impl Shop {
     }
 }
 
-/// The client, until it is dropped.
+/// A client that writes rows until it is dropped.
 pub struct Writer {
     child: Child,
     told: PathBuf,
@@ -140,7 +140,7 @@ impl Writer {
         Self::run(city, shop.client(city, server, &words)?, &shop.name)
     }
 
-    /// `command` is the client, of a database of that name.
+    /// Starts `command` as the client of the database `name`.
     pub fn run(city: &City, mut command: std::process::Command, name: &str) -> Result<Self> {
         city.write("writer.sh", WRITER)?;
         let (told, stop) =
@@ -155,12 +155,12 @@ impl Writer {
         Ok(Self { child, told, stop })
     }
 
-    /// Where the numbers of the client's next connection begin.
+    /// Returns the row number at which the client's next connection starts.
     pub fn next_run(&self) -> u64 {
         (rows(&self.told).last().copied().unwrap_or_default() / 1_000_000 + 1) * 1_000_000
     }
 
-    /// Waits until the client was told of so many rows whose numbers are above `from`; says when.
+    /// Waits until `count` rows with numbers above `from` are acknowledged, and returns that time.
     pub fn until(&self, from: u64, count: usize, limit: Duration) -> Result<Instant> {
         let reached = wait_until(limit, || {
             (rows(&self.told).iter().filter(|row| **row > from).count() >= count).then(now)
@@ -175,12 +175,12 @@ impl Writer {
 
     pub fn end(mut self) -> Result<Vec<u64>> {
         fs::write(&self.stop, "").context("the client cannot be stopped")?;
-        // What it is writing is not waited for: it may be told of it or not.
+        // Do not wait for the row in flight, which may or may not be acknowledged.
         self.kill().context("the client cannot be ended")?;
         Ok(rows(&self.told))
     }
 
-    /// The shell, and the client that it runs.
+    /// Kills the shell and the client that it runs.
     fn kill(&mut self) -> Result<()> {
         if self.child.try_wait()?.is_none() {
             let group = format!("-{}", self.child.id());
@@ -193,7 +193,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The client may have exited already.
         let _ = self.kill();
     }
 }
@@ -202,7 +202,7 @@ fn rows(told: &Path) -> Vec<u64> {
     fs::read_to_string(told).unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// A new database loses its primary under a client. Gives it, the client's server, and the rows that were acknowledged.
+/// Kills a new database's primary under load. Returns the database, the client's server, and the acknowledged rows.
 pub(super) fn lose_primary(
     city: &mut City,
     timeline: &mut Timeline,
@@ -255,17 +255,17 @@ fn play_engine(city: &mut City, timeline: &mut Timeline, engine: &'static str) -
     Ok(())
 }
 
-/// A city that cannot agree demotes nobody.
+/// Checks that the primary accepts writes while every `scpd` is down: without a quorum, no primary is demoted.
 fn serve_without_scpd(city: &mut City, shop: &Shop, witness: &str) -> Result<()> {
     SERVERS.into_iter().try_for_each(|server| city.end_scpd(server, Signal::KILL))?;
-    // Longer than the primary's last lease from the city.
+    // Wait until the primary's last lease from the city has expired.
     pause(Duration::from_secs(3));
     shop.query(city, witness, "CREATE TABLE meanwhile (n bigint)")?;
     SERVERS.into_iter().try_for_each(|server| city.start_scpd(server))?;
     shop.clone().wait_whole(city, witness)
 }
 
-/// A client that is in none of the project's networks.
+/// Checks that a client outside the project's networks reaches the database once it is public.
 fn greet_from_outside(city: &City, shop: &Shop, server: &str) -> Result<()> {
     let shown = city.ask(server, &["db", "public", &shop.name])?;
     let address = shown["public"]["address"].as_str().context("it got no address outside")?.to_owned();
@@ -282,10 +282,10 @@ fn greet_from_outside(city: &City, shop: &Shop, server: &str) -> Result<()> {
     becomes(false).with_context(|| format!("{} is private, and reached from outside", shop.name))
 }
 
-/// Somebody deletes all rows. A database as it was before is made from the backups: how many rows are
-/// missing there?
+/// Deletes all rows, and restores the database to the moment before. Returns the number of rows that the
+/// restore lacks.
 fn undo_mistake(city: &City, shop: &Shop, witness: &'static str, told: Vec<u64>) -> Result<u64> {
-    // Restoring knows whole seconds.
+    // Wait, because a restore's resolution is one second.
     pause(Duration::from_secs(1));
     let before = std::process::Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%SZ"]).output();
     let before = String::from_utf8_lossy(&before.context("date cannot be started")?.stdout).trim().to_owned();
@@ -300,7 +300,7 @@ fn undo_mistake(city: &City, shop: &Shop, witness: &'static str, told: Vec<u64>)
     Ok(lost as u64)
 }
 
-/// A VM that runs, and its server, which is not that one.
+/// Finds a running VM on a server other than `other`. Returns its name and its server.
 pub fn guest_beside(city: &City, other: &str) -> Result<(String, &'static str)> {
     let vms = city.ask("n1", &["vm", "list"])?;
     let found = items(&vms).find_map(|vm| {
@@ -310,7 +310,7 @@ pub fn guest_beside(city: &City, other: &str) -> Result<(String, &'static str)> 
     found.with_context(|| format!("no VM runs beside {other}"))
 }
 
-/// A guest finds it by its name, and is answered: PostgreSQL by an `S` when it is asked for TLS, MySQL by its version.
+/// Checks that a guest reaches the database by name. PostgreSQL answers a TLS request with `S`; MySQL sends its version.
 fn greet(city: &City, shop: &Shop, guest: &str) -> Result<()> {
     let (ask, answer) = match shop.engine {
         "mysql" => (format!("nc {}.db {} </dev/null | head -c 12 | tail -c 7", shop.name, shop.port), "."),
@@ -323,7 +323,7 @@ fn greet(city: &City, shop: &Shop, guest: &str) -> Result<()> {
     said.map(drop).with_context(|| format!("VM {guest} does not reach {}.db", shop.name))
 }
 
-/// What the client was told of, beside what is there.
+/// Compares the acknowledged rows with the table.
 fn audit(city: &City, shop: &Shop, witness: &str, told: &[u64]) -> Result<Rows> {
     let mut there: BTreeMap<u64, u64> = BTreeMap::new();
     for row in shop.query(city, witness, "SELECT n FROM numbers")?.lines() {
@@ -351,7 +351,7 @@ fn figure(engine: &str, name: &str) -> String {
     format!("{}_{name}", if engine == "postgres" { "pg" } else { engine })
 }
 
-/// The city, and nothing but this part of the demo.
+/// Creates a city, and runs only this part of the demo.
 pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     super::found(city, timeline)?;
     super::supply(city, timeline)?;
@@ -360,10 +360,10 @@ pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     play(city, timeline)
 }
 
-/// Behind their routers clients come in.
+/// Creates the guests, through whose routers the clients connect.
 pub fn create_guests(city: &City) -> Result<()> {
     for name in ["front", "back"] {
-        // Of one group: one of them is on another server than the primary.
+        // Anti-affinity ensures that one guest is on another server than the primary.
         create_guest(city, name, &["--anti-affinity", "demo"])?;
     }
     Ok(())

@@ -79,7 +79,7 @@ impl Figures {
         self.set(name, self.values[name].as_u64().unwrap_or(0) + amount as u64);
     }
 
-    /// For a run that measures only some of the figures. Otherwise a missing figure breaks its promise.
+    /// Allows unmeasured figures, for a partial run. Otherwise a missing figure fails its goal.
     pub fn excuse_missing(&mut self) {
         self.goals.retain(|(name, _)| !self.values[name].is_null());
     }
@@ -132,13 +132,13 @@ impl Figures {
         }
     }
 
-    /// Prints the figures, as JSON only of a complete run, and fails if the run did or a promise is broken.
+    /// Prints the figures (as JSON only for a complete run). Fails if the run failed or a goal was missed.
     pub fn report(&self, played: Result<()>, options: Demo) -> Result<()> {
         self.print(Demo { json: options.json && played.is_ok(), ..options });
         played.and_then(|()| verdict(&self.broken()))
     }
 
-    /// For a part that continues after a failure: the JSON lists the failures.
+    /// Reports the figures of a part that continues after failures, and lists those in the JSON.
     pub fn report_failures(mut self, failures: &[String], options: Demo) -> Result<()> {
         self.set("failures", failures);
         self.print(options);

@@ -16,13 +16,13 @@ use std::{
 use anyhow::{Context, Result};
 use scp_servers::{City, Outsider, mirror};
 
-/// Browsers resolve names below `localhost` themselves.
+/// Host name of the shop. Browsers resolve names below `localhost` themselves.
 const SHOP_HOST: &str = "shop.localhost";
 const SHOP_CLIENT: &str = "10.77.0.202";
-/// A server that is switched off may not even refuse a connection.
+/// Connect timeout, because a server that is switched off may not even refuse a connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
-/// Returns the shop's URL.
+/// Forwards a local port to the shop, and returns its URL.
 pub fn to_shop(city: &City) -> Result<String> {
     city.scpctl("n1", &["app", "route", "add", "shop", SHOP_HOST, "--allow-http"])?;
     let settings = city.ask("n1", &["app", "settings"])?;
@@ -32,13 +32,13 @@ pub fn to_shop(city: &City) -> Result<String> {
     Ok(format!("http://{SHOP_HOST}:{port}/"))
 }
 
-/// At the first of these ports that is free; 0 is any.
+/// Listens on the first of these ports that is free; 0 means any port.
 pub fn listen(ports: impl IntoIterator<Item = u16>) -> Result<TcpListener> {
     let listener = ports.into_iter().find_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
     listener.context("no port of the loopback is free")
 }
 
-/// Returns the listener's port. The process is in a namespace of the city's run, and ends with that.
+/// Starts a forwarding process, and returns its port. It runs in a namespace of the city's run, and ends with the run.
 pub fn start(city: &City, from: &Outsider, listener: TcpListener, to: &[String]) -> Result<u16> {
     let port = listener.local_addr()?.port();
     let mut command = xtask(city, from)?;
@@ -53,7 +53,7 @@ fn xtask(city: &City, on: &Outsider) -> Result<Command> {
     Ok(command)
 }
 
-/// Lets the city build its runtimes. The process ends with the city's run.
+/// Starts the Debian mirror, from which the city builds its runtimes. The process ends with the city's run.
 pub fn to_mirror(city: &City) -> Result<()> {
     let mut command = xtask(city, &mirror::machine(&city.servers)?)?;
     command.arg("mirror").arg(&city.servers.run.dir).stdin(File::open("/proc/self/ns/net")?);
@@ -61,7 +61,7 @@ pub fn to_mirror(city: &City) -> Result<()> {
     city.scpctl("n1", &["app", "settings", "--registry", &format!("debian={}", mirror::URL)]).map(drop)
 }
 
-/// Standard input is the network namespace of this machine.
+/// Serves the mirror. Standard input must be the host's network namespace.
 pub fn serve_mirror(dir: &Path) -> Result<()> {
     let listener = mirror::listen()?;
     scp_servers::inside(Path::new("/proc/self/fd/0"), || mirror::serve(&listener, dir))

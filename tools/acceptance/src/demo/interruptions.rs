@@ -23,7 +23,7 @@ use super::{SERVERS, common::is_current, timeline::Timeline, volume::Ledger};
 use crate::{cargo, guest, progress};
 
 const PARTS: [Part; 4] = [Part::Scpd, Part::Head, Part::Copy, Part::Gate];
-/// What is typed after `scpctl volume`, in this order. `N` is the number of the round.
+/// The arguments of `scpctl volume` for each operation, in order. `N` is the number of the round.
 const OPERATIONS: [&str; 9] = [
     "create dataN --size 8MiB --vm ledger",
     "resize dataN 16MiB",
@@ -35,12 +35,12 @@ const OPERATIONS: [&str; 9] = [
     "attach dataN ledger",
     "delete otherN --purge",
 ];
-/// So much at the beginning of the volume is written and compared.
+/// Number of bytes at the start of the volume that are written and compared.
 const PATTERN_BYTES: u64 = 1 << 20;
-/// An operation whose command has returned has no further step after so long without one.
+/// An operation counts as finished once its command has returned and no step was logged for this long.
 const QUIET: Duration = Duration::from_millis(500);
 
-/// Which combinations are played.
+/// Which combinations of operation, process and step are tested.
 #[derive(Debug, Clone, Copy)]
 pub enum Extent {
     /// Each operation once, with processes and steps in turn.
@@ -56,7 +56,7 @@ fn play(city: &mut City, extent: Extent) -> Result<()> {
     let timeline = &mut Timeline::begin();
     super::found(city, timeline)?;
     super::supply(city, timeline)?;
-    // At full speed it would take a processor, and run out of room.
+    // Slow the writer down: at full speed it would occupy a processor, and run out of space.
     let ledger = Ledger::create(city, &RECORDER.replace("at=$((at + 1))", "sleep 0.1; at=$((at + 1))"))?;
     ledger.records.wait_for(1)?;
     let mut test = Test { city, ledger, round: 0, kills: 0, pattern: 0, in_snapshot: 0 };
@@ -84,7 +84,7 @@ fn play(city: &mut City, extent: Extent) -> Result<()> {
     Ok(())
 }
 
-/// Tries until it works, for a while.
+/// Retries until an attempt succeeds or the time limit passes.
 fn retry<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
     scp_servers::retry(SOON, Duration::from_millis(200), attempt)
 }
@@ -94,13 +94,13 @@ struct Test<'a> {
     ledger: Ledger,
     round: usize,
     kills: usize,
-    /// The byte that the volume is filled with, and its snapshot.
+    /// The byte that fills the volume. The next field is the same for its snapshot.
     pattern: u8,
     in_snapshot: u8,
 }
 
 impl Test<'_> {
-    /// Until no operation has so many steps.
+    /// Kills `part` at step 0, 1, 2 and so on, until no operation reaches that step.
     fn play_all_steps(&mut self, part: Part) -> Result<()> {
         for step in 0.. {
             let before = self.kills;
@@ -112,7 +112,7 @@ impl Test<'_> {
         Ok(())
     }
 
-    /// `victim` says for each operation who is killed at which step.
+    /// Runs one round. For each operation, `victim` returns which process to kill, and at which step.
     fn play_round(&mut self, victim: impl Fn(usize) -> (Part, usize)) -> Result<()> {
         (self.round, self.pattern) = (self.round + 1, 0);
         self.volume("create otherN --size 8MiB")?;
@@ -159,7 +159,7 @@ impl Test<'_> {
             self.kill(server, part)?;
             progress!("volume {operation}: {part:?} on {server} killed at step {step}");
         }
-        // A snapshot is read through these processes. If it breaks off it says so, and is typed again.
+        // A snapshot reads through the killed processes, so it may fail with an error. In that case, repeat the command.
         if !typed.wait()?.success() {
             ensure!(operation.starts_with("snapshot"), "the command failed");
             let name = format!("snapshot{}", self.round);
@@ -177,7 +177,7 @@ impl Test<'_> {
         self.city.start_scpd(server)
     }
 
-    /// The guest goes on, every copy has what it should, and the volume takes a write.
+    /// Checks that the guest keeps writing, every replica has the expected data, and the volume accepts a write.
     fn verify(&mut self, operation: &str) -> Result<()> {
         self.ledger.records.wait_for(2)?;
         retry(|| self.whole("ledger"))?;
@@ -200,7 +200,7 @@ impl Test<'_> {
         retry(|| run(&mut self.city.command(self.ledger.home, &words)?))
     }
 
-    /// The volume with its id, if it has exactly the copies that it should, all current.
+    /// Returns the volume with its id, if it has exactly the expected replicas and all are in sync.
     fn whole(&self, name: &str) -> Result<(String, Value)> {
         let volume: Value = serde_json::from_str(&self.volume(&format!("show {name}"))?)?;
         let copies = volume["replicas"].as_array().context("a volume has copies")?;
@@ -221,7 +221,7 @@ impl Test<'_> {
 /// Steps as the servers' logs show them.
 struct Steps {
     logs: Vec<(&'static str, fs::File)>,
-    /// On which server each was.
+    /// The server of each step.
     on: Vec<&'static str>,
 }
 
@@ -236,7 +236,7 @@ impl Steps {
         Ok(Self { logs, on: Vec::new() })
     }
 
-    /// Whether there are new ones.
+    /// Reads the logs, and returns whether they have new steps.
     fn read(&mut self) -> Result<bool> {
         let before = self.on.len();
         for (server, log) in &mut self.logs {

@@ -112,10 +112,10 @@ fn scenario(part: Part) -> Play {
 fn servers(part: Part) -> Options {
     let count = match part {
         Part::Server => 1,
-        // These have a partner city.
+        // These parts have a partner city.
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,
-        // With the gateway.
+        // One more server is the gateway.
         Part::Townhall => SERVERS.len() + 1,
         // The lost servers, the new ones, and the target.
         Part::Disaster => 7,
@@ -124,7 +124,7 @@ fn servers(part: Part) -> Options {
     Options { count, libvirt: part != Part::Cities }
 }
 
-/// The whole demo.
+/// Runs `cargo xtask demo`.
 pub fn demo(options: args::Demo) -> Result<()> {
     if options.own_disks && !matches!(options.part, Part::City | Part::Server) {
         bail!("--own-disks is for an empty city: cargo xtask demo city --own-disks --keep");
@@ -207,7 +207,7 @@ fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     database::play(city, timeline)
 }
 
-/// A city of three servers, as its operators would make it.
+/// Founds a city of three servers, as its operators would.
 pub fn found(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let begun = now();
     city.start_all()?;
@@ -215,7 +215,7 @@ pub fn found(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let made = city.init("n1", "agueda", "PT")?;
     timeline.reached("scpctl init: a city of one node");
     let word = |name: &str| made[name].as_str().with_context(|| format!("init returned no {name}"));
-    // Joins do not wait for each other.
+    // The servers join concurrently.
     std::thread::scope(|scope| {
         let third = scope.spawn(|| city.join("n1", &["n3"]));
         city.scpctl("n2", &["join", word("join_address")?, word("join_token")?])?;
@@ -228,7 +228,7 @@ pub fn found(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     Ok(())
 }
 
-/// The same without figures, for three servers or for one.
+/// Founds a city of three servers or of one, without reporting figures.
 pub fn found_quietly(city: &mut City) -> Result<()> {
     if city.servers.servers.len() > 1 {
         return found(city, &mut Timeline::begin());
@@ -238,7 +238,7 @@ pub fn found_quietly(city: &mut City) -> Result<()> {
     city.wait_until_ready(1).map(drop)
 }
 
-/// The same for a benchmark, with two guests; other servers stay off.
+/// Founds a city of three servers with two guests, for a benchmark. Any other servers stay off.
 pub fn begin_quietly(city: &mut City) -> Result<()> {
     for server in SERVERS {
         city.start(server)?;
@@ -250,11 +250,11 @@ pub fn begin_quietly(city: &mut City) -> Result<()> {
     database::create_guests(city)
 }
 
-/// What a VM is made from.
+/// Adds the guest image and the keypair from which VMs are created.
 pub fn supply(city: &City, timeline: &mut Timeline) -> Result<()> {
     city.scpctl("n1", &["image", "add", "guest.qcow2", "--name", "guest", "--public", "--wait"])?;
     city.scpctl("n1", &["keypair", "create", "me", "--generate", "me.key"])?;
-    // The VM is to start anywhere at once: every node has its copy before anything is lost.
+    // Wait until every node has the image, so that after a failure the VM can start anywhere without delay.
     let held =
         city.ask_until("n1", &["image", "show", "guest"], |it| it["replicas_held"].as_u64() >= Some(3));
     held.context("the image does not get to three nodes")?;
@@ -262,7 +262,7 @@ pub fn supply(city: &City, timeline: &mut Timeline) -> Result<()> {
     Ok(())
 }
 
-/// A running VM; gives its id.
+/// Creates a VM, waits until it runs, and returns its id.
 fn create(city: &City, timeline: &mut Timeline) -> Result<String> {
     let begun = now();
     let words = ["vm", "create", "web", "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--wait"];
@@ -292,7 +292,7 @@ fn look_inside(city: &City, timeline: &mut Timeline) -> Result<()> {
     console.leave()
 }
 
-/// The same question to every node, from one place.
+/// Requests the same list from every node, and compares the responses.
 fn compare_lists(city: &City, timeline: &mut Timeline) -> Result<()> {
     let mut lists = Vec::new();
     for server in &city.servers.servers {
@@ -342,14 +342,14 @@ fn lose_a_server(city: &mut City, timeline: &mut Timeline, vm: &str, shop: Optio
     Ok(())
 }
 
-/// Whether the guest, on its new node, has got as far as asking for a login.
+/// Checks that the guest has reached its login prompt on its new node.
 fn guest_is_up(city: &City, witness: &str) -> Result<()> {
     let mut console = Console::open(&mut city.command(witness, &["scpctl", "vm", "console", "web"])?)?;
     console.log_in()?;
     console.leave()
 }
 
-/// Switches the lost server on; it joins again, and starts nothing that is no longer its own.
+/// Switches the lost server on. Checks that it rejoins, and does not start the VM that has moved away.
 fn bring_back(
     city: &mut City,
     timeline: &mut Timeline,
@@ -370,7 +370,7 @@ fn bring_back(
     Ok(())
 }
 
-/// Leaves the city running and says how to go on.
+/// Leaves the city running, and prints how to use it.
 fn keep(city: City) -> Result<()> {
     let share = city.share();
     let run = city.servers.keep()?;
@@ -433,10 +433,10 @@ pub fn end_all() -> Result<()> {
     Ok(())
 }
 
-/// How much of each answer is shown.
+/// Maximum number of lines shown of each command's output.
 const STORY_LINES_MAX: usize = 12;
 
-/// The commands of the README's five-minute story, in order, on the city that the demo kept.
+/// Runs the commands of the README's five-minute story, in order, on the city that the demo kept.
 pub fn story(commands: &[String]) -> Result<()> {
     let city = City::kept()?;
     if commands.is_empty() {

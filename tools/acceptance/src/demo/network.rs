@@ -26,19 +26,19 @@ use super::{
 };
 use crate::background::{Loops, lock};
 
-/// Where the client is; `office` lets it in.
+/// The client's address, which `office` allows.
 const CLIENT: &str = "10.77.0.200";
-/// A connection that is not open by then is taken for refused.
+/// Connect timeout, after which a connection counts as refused.
 const OPEN_WITHIN: Duration = Duration::from_millis(250);
 /// Pause between two tries.
 const TRY_EVERY: Duration = Duration::from_millis(30);
-/// How long a guest that boots is waited for: several do so at once, under emulation.
+/// Timeout for a guest's boot. Several guests boot concurrently, under emulation.
 const BOOT_WITHIN: Duration = Duration::from_secs(180);
 
-/// Of a guest that is up.
+/// Timeout for reaching a guest that has already booted.
 const REACHED_WITHIN: Duration = Duration::from_secs(30);
 
-/// The guests, and what is known of them.
+/// The scenario's guests, with their addresses and servers.
 struct Scene {
     client: Outsider,
     front: Guest,
@@ -46,7 +46,7 @@ struct Scene {
 }
 
 struct Guest {
-    /// Its server.
+    /// The server that runs the guest.
     node: &'static str,
     inside: IpAddr,
     floating: IpAddr,
@@ -59,7 +59,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     lose_a_server(city, timeline, &scene)
 }
 
-/// Two projects, three VMs, and a client that no server knows.
+/// Creates two projects, three VMs, and a client outside the city.
 fn set_up(city: &City, timeline: &mut Timeline) -> Result<Scene> {
     let client = city.servers.outsider("client", CLIENT)?;
     let from_client = format!("{CLIENT}/32");
@@ -80,7 +80,7 @@ fn set_up(city: &City, timeline: &mut Timeline) -> Result<Scene> {
     let create = |name: &str, words: &[&str]| {
         city.scpctl("n1", &[&["vm", "create", name][..], &options, words].concat())
     };
-    // Of one group: never on one server.
+    // Anti-affinity keeps `front` and `db` on different servers.
     create("front", &["--public", "--allow", "tcp:22", "--anti-affinity", "demo"])?;
     let groups = ["--security-group", "default", "--security-group", "office"];
     create("db", &[&["--public", "--anti-affinity", "demo"][..], &groups].concat())?;
@@ -89,14 +89,14 @@ fn set_up(city: &City, timeline: &mut Timeline) -> Result<Scene> {
         .reached("three VMs are created: front and db in one project, spy in another with the same range");
     let scene = Scene { client, front: guest(city, "front")?, db: guest(city, "db")? };
     for name in ["front", "db"] {
-        // As an operator gets in, whatever security groups say.
+        // Use the operator's SSH access, which security groups do not restrict.
         ssh_within(BOOT_WITHIN, city, name, "hostname")?;
     }
     timeline.reached("both are up: scpctl vm ssh");
     Ok(scene)
 }
 
-/// What the city says of a VM, as soon as it has a server.
+/// Waits until a VM is placed, and returns its details.
 fn guest(city: &City, name: &str) -> Result<Guest> {
     let address = |value: &serde_json::Value| value.as_str()?.parse().ok();
     let found = wait_until(SOON, || {
@@ -107,12 +107,12 @@ fn guest(city: &City, name: &str) -> Result<Guest> {
     found.with_context(|| format!("VM {name} gets no server with an address"))
 }
 
-/// Whether somebody takes a connection there.
+/// Whether a TCP connection to the address succeeds.
 fn opens(address: SocketAddr) -> bool {
     TcpStream::connect_timeout(&address, OPEN_WITHIN).is_ok()
 }
 
-/// Names within the project, and a login from outside.
+/// Checks name resolution within the project, and a login from outside.
 fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     for (name, guest) in [("front", &scene.front), ("db", &scene.db)] {
         let address = SocketAddr::new(guest.floating, 22);
@@ -135,7 +135,7 @@ fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     share_an_address(city, timeline, scene)
 }
 
-/// The client gets to the shell of the guest that is meant.
+/// Checks that a login at this address and port reaches the guest `name`.
 fn log_in(city: &City, scene: &Scene, address: IpAddr, port: u16, name: &str) -> Result<()> {
     let options =
         ["-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "-o", "LogLevel=ERROR"];
@@ -148,7 +148,7 @@ fn log_in(city: &City, scene: &Scene, address: IpAddr, port: u16, name: &str) ->
     }
 }
 
-/// One address leads to both guests, on two servers. `db` lets in the client alone, so it has to see who that is.
+/// Checks that one address reaches guests on two servers. `db` admits only the client, so it must see the real source.
 fn share_an_address(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let town = city.ask("n1", &["floating-ip", "create", "town"])?;
     let address = town["address"].as_str().and_then(|address| address.parse().ok());
@@ -165,14 +165,14 @@ fn share_an_address(city: &City, timeline: &mut Timeline, scene: &Scene) -> Resu
     Ok(())
 }
 
-/// Tries from the other project: first what is allowed, so that silence afterwards means something.
+/// Probes from the other project. Allowed destinations come first, to prove that the probes work.
 fn spy(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let spy = city.ask("n1", &["vm", "show", "spy", "--project", "rival"])?;
     let own = spy["addresses"][0].as_str().unwrap_or_default();
     let allowed =
         [format!("{} 22", scene.front.floating), "169.254.169.254 80".into(), "10.200.0.1 53".into()];
     let guests = [scene.front.inside, scene.db.inside].map(|address| address.to_string());
-    // The ranges are the same: an address that is the spy's own leads to itself.
+    // Skip the spy's own address, which can equal a guest's because both projects use the same range.
     let guests = guests.iter().filter(|address| *address != own).map(|address| format!("{address} 22"));
     let servers =
         city.servers.servers.iter().flat_map(|server| {
@@ -201,11 +201,11 @@ fn spy(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     Ok(())
 }
 
-/// When something was reached.
+/// Records the times at which an address was reachable.
 struct ReachWatch(Loops<Mutex<Vec<Instant>>>);
 
 impl ReachWatch {
-    /// Connects again and again, from a network namespace that may come later.
+    /// Connects repeatedly from a network namespace, which need not exist yet.
     fn of(namespace: PathBuf, address: SocketAddr) -> Self {
         Self(Loops::new(Mutex::new(Vec::new())).repeat(move |times| {
             if inside(&namespace, || opens(address)).unwrap_or(false) {
@@ -224,7 +224,7 @@ impl ReachWatch {
     }
 }
 
-/// The longest time without an open connection, the time until `end` too.
+/// The longest time without a successful connection, including the last gap until `end`.
 fn longest_gap(opened: &[Instant], end: Instant) -> Duration {
     let next = opened.iter().skip(1).copied().chain([end]);
     opened
@@ -235,11 +235,11 @@ fn longest_gap(opened: &[Instant], end: Instant) -> Duration {
         .unwrap_or(Duration::MAX)
 }
 
-/// Front's server dies. Its address follows it, and whoever speaks with db notices nothing.
+/// Kills the server of `front`. Its floating IP must follow it, and clients of `db` must be unaffected.
 fn lose_a_server(city: &mut City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let front = SocketAddr::new(scene.front.floating, 22);
     let outside = scene.client.path();
-    // Both may not share a server: it can only come to the third.
+    // Anti-affinity with `db` leaves only the third server for `front`.
     let third = SERVERS.into_iter().find(|it| ![scene.front.node, scene.db.node].contains(it));
     let third = third.context("there is no third server")?;
     let router = city.servers.get(third)?.path("/run/netns")?.join(shared_router(city, scene)?);
@@ -248,7 +248,7 @@ fn lose_a_server(city: &mut City, timeline: &mut Timeline, scene: &Scene) -> Res
     let killed_at =
         timeline.reached(format!("kill -9 for everything on {}, front's server", scene.front.node));
     city.power_off(scene.front.node)?;
-    // What was sent to the dead server is not taken for an answer of the new one.
+    // Start new probes, so that a connection to the dead server is not mistaken for one to the new server.
     let within = ReachWatch::of(router, SocketAddr::new(scene.front.inside, 22));
     let reached = ReachWatch::of(outside, front);
     let up = wait_until(BOOT_WITHIN, || within.first_after(killed_at))
@@ -270,7 +270,7 @@ fn lose_a_server(city: &mut City, timeline: &mut Timeline, scene: &Scene) -> Res
     at.map(drop).with_context(|| format!("{front} does not lead to front any more"))
 }
 
-/// Name of the namespace that the routers of front's and db's project have on each server. Spy's is on one at most.
+/// Finds the namespace of the router of `front` and `db`, which is on each of their servers. The spy's is on at most one.
 fn shared_router(city: &mut City, scene: &Scene) -> Result<OsString> {
     let mut routers = |server: &str| -> Result<BTreeSet<OsString>> {
         let names = city.servers.get(server)?.path("/run/netns")?;
@@ -282,7 +282,7 @@ fn shared_router(city: &mut City, scene: &Scene) -> Result<OsString> {
     front.intersection(&db).next().cloned().context("the servers of front and db have no router in common")
 }
 
-/// The city, and nothing but this part of the demo.
+/// Creates a city, and runs only this part of the demo.
 pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     super::found(city, timeline)?;
     super::supply(city, timeline)?;

@@ -27,7 +27,7 @@ use super::{
 };
 
 const VMS: [&str; 2] = ["web", "shop"];
-/// Twice what it takes until the city says that a server is down, and VMs would be started elsewhere.
+/// How long `scpd` stays down: twice the time after which a dead server's VMs would be started elsewhere.
 const WITHOUT_SCPD: Duration = Duration::from_secs(7);
 
 pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
@@ -59,7 +59,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     Ok(())
 }
 
-/// On each server in order, and on one by a crash; says when it began.
+/// Restarts `scpd` gracefully on each server, then after a crash on one. Returns the start time.
 fn restart_scpd(city: &mut City, timeline: &mut Timeline) -> Result<Instant> {
     let began = timeline.reached("scpd is restarted on one server after the other, as by an update");
     for server in SERVERS {
@@ -73,15 +73,15 @@ fn restart_scpd(city: &mut City, timeline: &mut Timeline) -> Result<Instant> {
     pause(WITHOUT_SCPD);
     city.start_scpd(home)?;
     city.wait_for_node(other_than(home), home, "up")?;
-    // An order to start one of them elsewhere would be carried out by now.
+    // Wait long enough for a wrong failover of a VM to show.
     pause(super::WATCH_AFTER);
     Ok(began)
 }
 
-/// In place of systemd, of which the demo's servers have none: notes what is asked for where it is seen from outside.
+/// A fake `systemctl`, because the demo's servers have no systemd. It records each request in a file that the demo sees.
 const SYSTEMCTL: &str = "#!/bin/sh\ncat /run/system-state 2>/dev/null\ntouch /var/lib/scp/ordered-$1\n";
 
-/// Also checks that every server finds the script, and not this machine's `systemctl`.
+/// Installs the fake `systemctl`, and checks that every server finds it instead of the host's.
 pub(super) fn replace_systemctl(city: &City) -> Result<()> {
     let systemctl = city.bin().join("systemctl");
     fs::write(&systemctl, SYSTEMCTL).context("systemctl cannot be written")?;
@@ -93,7 +93,7 @@ pub(super) fn replace_systemctl(city: &City) -> Result<()> {
     Ok(())
 }
 
-/// The server of the first VM, as an operator restarts it.
+/// Restarts the server of the first VM, as an operator would.
 fn restart_server(city: &mut City, timeline: &mut Timeline, leaves_vms: bool) -> Result<()> {
     let home = home_of(city, VMS[0])?;
     replace_systemctl(city)?;
@@ -125,7 +125,7 @@ fn restart_server(city: &mut City, timeline: &mut Timeline, leaves_vms: bool) ->
     Ok(())
 }
 
-/// Within the time that the city gives to a server whose `scpd` is gone.
+/// Kills a server's `scpd`, and then cuts its power within the grace period for its VMs.
 fn lose_power(
     city: &mut City,
     timeline: &mut Timeline,

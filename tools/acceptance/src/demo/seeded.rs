@@ -1,4 +1,4 @@
-//! `cargo xtask mutants demo`: the demo's figures about volumes, databases and applications are measured, for each goes wrong with a seeded bug.
+//! `cargo xtask mutants demo`: proves that the demo really measures its figures, by making each fail with a seeded bug.
 
 use anyhow::{Result, ensure};
 use scp_servers::{City, Options};
@@ -10,7 +10,7 @@ use crate::{
     progress,
 };
 
-/// Each figure, and the bug that has to spoil it.
+/// Each figure, and the seeded bug that must make it fail.
 const FIGURES: [(&str, &str); 20] = [
     ("volume_acked_records", "lost-copy-awaited"),
     ("volume_lost_records", "missing-forgotten"),
@@ -34,7 +34,7 @@ const FIGURES: [(&str, &str); 20] = [
     ("app_lost_uploads", "share-is-local"),
 ];
 
-/// Plays the named figures, or all, each on a new city.
+/// Checks the named figures, or all, each on a new city.
 pub fn check(names: &[String]) -> Result<()> {
     let known = FIGURES.map(|(figure, _)| figure);
     for name in names {
@@ -70,7 +70,7 @@ pub fn check(names: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// The part of the demo in which the figure is measured.
+/// Runs the part of the demo that measures the figure.
 fn measure(city: &mut City, figure: &str, timeline: &mut Timeline) -> Result<()> {
     if figure.starts_with("app_") {
         return super::app::alone(city, timeline);

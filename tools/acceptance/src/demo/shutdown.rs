@@ -72,7 +72,7 @@ fn power_off(city: &mut City, servers: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// No guest runs, and nothing was ended by force.
+/// Checks that no guest runs, and that nothing was stopped by force.
 fn ensure_clean(city: &mut City, server: &str) -> Result<()> {
     let guests = scp_servers::output(&mut city.command(server, &["virsh", "list", "--name"])?)?;
     ensure!(guests.trim().is_empty(), "{server} still runs {guests}");

@@ -10,33 +10,33 @@ use crate::progress;
 
 /// The figures of the tour and of its parts. The targets hold on an idle machine with two cores.
 const GOALS: Goals = &[
-    // From switching the servers on to a city that survives the loss of any one of them.
+    // Time from switching the servers on until the city survives the loss of any one of them.
     ("ready_s", Goal::Target(90.0)),
-    // From asking for the VM to its running.
+    // Time from requesting the VM until it runs.
     ("vm_active_s", Goal::Any),
-    // From the kill to the city's saying that the node is down.
+    // Time from the kill until the city reports the node as down.
     ("declared_dead_s", Goal::Target(3.0)),
-    // From the kill to the VM's process on another server.
+    // Time from the kill until the VM's process exists on another server.
     ("vm_restarted_s", Goal::Target(5.0)),
-    // From the kill to the guest's being up again.
+    // Time from the kill until the guest is up again.
     ("guest_up_s", Goal::Any),
-    // From the loss of a server, whose `scpd` was gone before, to its VMs' processes elsewhere.
+    // Time from the loss of a server whose `scpd` was already down until its VMs run elsewhere.
     ("grace_death_s", Goal::Target(5.0)),
-    // From switching the lost server on again to its being up in the city.
+    // Time from switching the lost server on until the city reports it as up.
     ("node_back_s", Goal::Any),
-    // From a guest's being up on another server to a client's reaching it at its floating address.
+    // Time from a guest's boot on another server until a client reaches its floating IP.
     ("floating_ip_gap_s", Goal::Target(1.0)),
     // The longest time for which a client did not reach a VM on another server than the one that died.
     ("others_outage_s", Goal::Target(1.0)),
-    // The longest time without a record after a copy's server was killed.
+    // The longest time without a new record after a replica's server was killed.
     ("replica_pause_s", Goal::Target(1.0)),
-    // From asking for a database of three members to its taking writes.
+    // Time from requesting a database of three members until it accepts writes.
     ("pg_create_s", Goal::Target(30.0)),
-    // From the death of the primary's server to the first row that is safe.
+    // Time from the loss of the primary's server to the next committed row.
     ("pg_failover_s", Goal::Target(5.0)),
     ("mysql_create_s", Goal::Target(30.0)),
     ("mysql_failover_s", Goal::Target(5.0)),
-    // From `app push`, with a new database and its dump, to the first page.
+    // Time from `app push`, with a new database and its dump, to the first page.
     ("app_push_s", Goal::Target(30.0)),
     ("app_rollback_s", Goal::Target(5.0)),
     // The longest time without an acknowledged order, or without an acknowledged upload, after a server was killed.
@@ -47,23 +47,23 @@ const GOALS: Goals = &[
     ("restart_double_runs", ZERO),
     // How many times a VM was restarted because `scpd` was restarted.
     ("restart_vms_moved", ZERO),
-    // Addresses of others that a VM of another project reached.
+    // Forbidden addresses that a VM of another project reached.
     ("tenant_leaks", ZERO),
-    // What that VM reached of what it may reach.
+    // Allowed addresses that the same VM reached, as a control.
     ("probes_allowed", Goal::AtLeast(1)),
-    // Records that a guest was told to be safe on its disk.
+    // Records that were acknowledged to the guest as durable.
     ("volume_acked_records", Goal::AtLeast(1000)),
-    // Of those, how many are not there in the end.
+    // Acknowledged records that are missing at the end.
     ("volume_lost_records", ZERO),
     // Records that the old guest wrote after its successor had begun.
     ("old_epoch_writes", ZERO),
-    // Rows that a client was told are safe.
+    // Rows that were acknowledged to the client as committed.
     ("pg_acked_rows", Goal::AtLeast(1000)),
-    // Of those, how many are not there in the end.
+    // Acknowledged rows that are missing at the end.
     ("pg_lost_rows", ZERO),
     // Rows that are there more than once.
     ("pg_doubled_rows", ZERO),
-    // Rows that were safe before a mistake, and are not in what was restored of that moment.
+    // Rows that were committed before a mistaken deletion, and are missing from the restore to that moment.
     ("pg_unrestored_rows", ZERO),
     ("mysql_acked_rows", Goal::AtLeast(1000)),
     ("mysql_lost_rows", ZERO),
@@ -72,7 +72,7 @@ const GOALS: Goals = &[
     // Requests that failed during a deployment, a broken one and a rollback.
     ("app_deploy_failed_requests", ZERO),
     ("app_acked_orders", Goal::AtLeast(500)),
-    // Acknowledged, and not there in the end.
+    // Acknowledged orders that are missing at the end.
     ("app_lost_orders", ZERO),
     ("app_lost_uploads", ZERO),
 ];
@@ -95,12 +95,12 @@ impl Timeline {
         self.figures.set(name, value);
     }
 
-    /// Something happened now.
+    /// Records a milestone at the current time.
     pub fn reached(&mut self, what: impl Into<String>) -> Instant {
         self.reached_at(now(), what)
     }
 
-    /// Something was found to have happened at that time.
+    /// Records a milestone at the given time.
     pub fn reached_at(&mut self, at: Instant, what: impl Into<String>) -> Instant {
         let what = what.into();
         progress!("{what}");
@@ -114,7 +114,7 @@ impl Timeline {
         milestones.into_iter().map(|(at, what)| (seconds(at.duration_since(self.began)), what)).collect()
     }
 
-    /// The aligned timeline and the goals, for people.
+    /// Formats the timeline and the goals as aligned text.
     pub fn show(&self) -> String {
         let mut text = String::from("\nTimeline, in seconds since the servers were switched on:\n");
         for (at, what) in self.ordered() {
@@ -123,7 +123,7 @@ impl Timeline {
         format!("{text}\nMeasured:\n{}", self.figures.show())
     }
 
-    /// The same for programs.
+    /// Returns the timeline and the figures as JSON.
     pub fn json(&self) -> Value {
         let mut object = self.figures.values.clone();
         object["timeline"] =
@@ -132,7 +132,7 @@ impl Timeline {
     }
 }
 
-/// Seconds with the two digits that mean something here.
+/// Converts a duration to seconds, with two decimals.
 pub fn seconds(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 100.0).round() / 100.0
 }

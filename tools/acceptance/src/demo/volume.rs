@@ -23,7 +23,7 @@ use super::{
     watch::ProcessWatch,
 };
 
-/// Records before the first server dies, between the two, and after.
+/// Number of records before the first server failure, between the two failures, and after the second.
 const RECORDS: [usize; 3] = [450, 200, 450];
 /// How long the old server is given to write something.
 const AWAKE: Duration = Duration::from_secs(5);
@@ -47,11 +47,11 @@ impl Ledger {
 pub fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     lose_servers(city, timeline)?;
     second_disk(city, timeline, "n1")?;
-    // It would keep a processor busy for the rest of the demo.
+    // Stop the VM, which would keep a processor busy for the rest of the demo.
     city.scpctl("n1", &["vm", "stop", "ledger", "--wait"]).map(drop)
 }
 
-/// All that is measured.
+/// Runs the server failures, which produce all figures of this demo.
 pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let Ledger { id, home, records } = Ledger::create(city, RECORDER)?;
     timeline.reached(format!("VM ledger runs on {home}, and writes numbered records to its disk"));
@@ -67,7 +67,7 @@ pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline) -> Result<(
     audit(city, timeline, &records, copy)
 }
 
-/// The server of the copy that is not beside the VM dies, and comes back.
+/// Kills and restarts the server of the VM's remote replica.
 fn lose_a_copy(
     city: &mut City,
     timeline: &mut Timeline,
@@ -90,7 +90,7 @@ fn lose_a_copy(
     Ok(copy)
 }
 
-/// A disk comes, grows, is kept as a snapshot, goes, and is what it was, while the guest writes its records.
+/// Attaches, grows, snapshots, detaches and reverts a second disk, while the guest writes its records.
 fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     let volume = |arguments: &[&str]| city.ask(home, &[&["volume"][..], arguments, &["--wait"]].concat());
     let guest = |command: &str| ssh_within(SOON, city, "ledger", command);
@@ -117,7 +117,7 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     backups(city, timeline, home)
 }
 
-/// The second disk is saved into a folder, is deleted, and comes back from there.
+/// Backs the second disk up to a folder, deletes it, and restores it.
 fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     let folder = city.share().join("backups");
     fs::create_dir_all(&folder).context("the folder for backups cannot be made")?;
@@ -135,7 +135,7 @@ fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     Ok(())
 }
 
-/// The VM's server stands still: nobody can say whether it is dead.
+/// Freezes the VM's server, which the others cannot distinguish from its death.
 fn lose_the_server(
     city: &mut City,
     timeline: &mut Timeline,
@@ -161,13 +161,13 @@ fn lose_the_server(
     Ok(())
 }
 
-/// The old server goes on where it stood. Its guest does not know that it has a successor.
+/// Resumes the frozen server, whose guest does not know that it has been replaced.
 fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<()> {
-    // First: the kernel hangs up on stopped processes whose parent ends.
+    // Resume these first, because the kernel sends SIGHUP to stopped processes whose parent exits.
     for part in [Part::Copy, Part::Gate, Part::Head] {
         city.servers.get(home)?.wake(part)?;
     }
-    // scpd would end the guest at once. Without it, nothing but the copies' refusal stands in the way.
+    // Kill scpd, which would stop the old guest immediately. Then only the replicas' fencing prevents its writes.
     city.end_scpd(home, Signal::KILL)?;
     city.servers.get(home)?.set_frozen(false)?;
     timeline.reached(format!("{home} wakes, its old guest too"));
@@ -179,10 +179,10 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
     city.wait_for_node(home, home, "up")
 }
 
-/// What is on the disk, and what the guests were told.
+/// Compares the disk with the records that were acknowledged to the guests.
 fn audit(city: &mut City, timeline: &mut Timeline, records: &RecordWatch, witness: &str) -> Result<()> {
     let acknowledged = records.acknowledged();
-    // Not through the guest, which would answer from its own memory.
+    // Bypass the guest, which would answer from its page cache.
     let volume = city.ask(witness, &["volume", "show", "ledger"])?;
     let id = volume["id"].as_str().context("volume show returned no id")?;
     let server = city.servers.get(witness)?;
@@ -198,7 +198,7 @@ fn audit(city: &mut City, timeline: &mut Timeline, records: &RecordWatch, witnes
     Ok(())
 }
 
-/// The city, and nothing but this part of the demo.
+/// Creates a city, and runs only this part of the demo.
 pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     super::found(city, timeline)?;
     super::supply(city, timeline)?;

@@ -14,28 +14,28 @@ use serde_json::Value;
 
 use crate::background::{KillOnDrop, Loops, lock};
 
-/// How often the process table is read: a tenth of what starting a VM takes, so no double run hides
-/// between two looks.
+/// Interval between scans of the process table. It is a tenth of a VM's start time, so no double run can hide
+/// between two scans.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What was seen of one VM's processes.
+/// The observations of one VM's processes.
 #[derive(Debug, Clone, Default)]
 pub struct Sightings {
     /// When each process was first seen: by pid, with the server's name.
     pub first: BTreeMap<u32, (Instant, String)>,
-    /// How many times more than one was seen at once, after a look that saw at most one.
+    /// How often a scan found several processes, after one that found at most one.
     pub double_runs: u64,
-    /// How many looks were taken.
+    /// Number of scans.
     pub looks: u64,
 }
 
 impl Sightings {
-    /// How many processes were begun after that moment: the VM was restarted so often, there or elsewhere.
+    /// Counts the processes started after `moment`, which is the number of the VM's restarts on any server.
     pub fn begun_after(&self, moment: Instant) -> u64 {
         self.first.values().filter(|(at, _)| *at > moment).count() as u64
     }
 
-    /// The first process on another server than this, after that moment.
+    /// The first process seen after `moment` on a server other than `server`.
     pub fn elsewhere(&self, moment: Instant, server: &str) -> Option<(Instant, String)> {
         let others = self.first.values().filter(|(at, on)| *at > moment && on != server);
         others.min_by_key(|(at, _)| *at).cloned()
@@ -46,7 +46,7 @@ impl Sightings {
         self.first.values().max_by_key(|(at, _)| *at).is_some_and(|(_, on)| on == server)
     }
 
-    /// Takes one look into account.
+    /// Records the result of one scan.
     fn add(&mut self, at: Instant, alive: &BTreeMap<u32, String>, were_double: &mut bool) {
         self.looks += 1;
         for (pid, server) in alive {
@@ -58,16 +58,16 @@ impl Sightings {
     }
 }
 
-/// Looks at every QEMU with one UUID, in all namespaces, until it is told to stop.
+/// Watches for QEMU processes with one UUID, in all namespaces, until it is stopped.
 #[derive(Debug)]
 pub struct ProcessWatch(Loops<Mutex<Sightings>>);
 
 impl ProcessWatch {
-    /// `names`: the servers by their namespace.
+    /// Starts watching. `names` maps namespaces to server names.
     pub fn start(uuid: &str, names: BTreeMap<u64, String>) -> Self {
         let (uuid, mut were_double) = (uuid.to_string(), false);
         Self(Loops::default().repeat(move |sightings: &Mutex<Sightings>| {
-            // A look that fails is no look: the next one follows at once.
+            // Skip a failed scan; the next one follows shortly.
             let Ok(processes) = vm_processes() else { return };
             let mut ours: Vec<_> = processes.into_iter().filter(|process| process.uuid == uuid).collect();
             // A live migration has two processes, of which only one may run the guest. The second pass drops a source
@@ -85,12 +85,12 @@ impl ProcessWatch {
         }))
     }
 
-    /// What was seen so far.
+    /// Returns the observations so far.
     pub fn seen(&self) -> Sightings {
         lock(&self.0.shared).clone()
     }
 
-    /// Ends it.
+    /// Stops watching, and returns the observations.
     pub fn end(self) -> Sightings {
         lock(&self.0.end()).clone()
     }
@@ -104,7 +104,7 @@ pub struct EventWatch {
 }
 
 impl EventWatch {
-    /// `command`: `scpctl events --follow --output json`.
+    /// Starts `command`, which must be `scpctl events --follow --output json`.
     pub fn start(command: &mut Command) -> Result<Self> {
         let command = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().context("scpctl cannot be started")?;
@@ -121,7 +121,7 @@ impl EventWatch {
         Ok(Self { _child: KillOnDrop(child), seen })
     }
 
-    /// How many arrived so far.
+    /// Number of events received so far.
     pub fn count(&self) -> usize {
         lock(&self.seen).len()
     }
@@ -135,7 +135,7 @@ impl EventWatch {
         found.map(|(at, _)| *at)
     }
 
-    /// Kinds that arrived, for a message about one that did not.
+    /// The kinds of the received events, for the error message about a missing one.
     pub fn kinds(&self, since: Instant) -> BTreeSet<String> {
         let events = lock(&self.seen);
         let later = events.iter().filter(|(at, _)| *at >= since);
@@ -171,7 +171,7 @@ mod tests {
         let (restart, lost) = (now() + Duration::from_millis(1500), now() + Duration::from_millis(5500));
         assert_eq!((seen.begun_after(restart), seen.elsewhere(restart, "n1")), (0, None));
         assert!(seen.last_on("n1"));
-        // The same server restarts it, then another one.
+        // The VM restarts on the same server, and then on another.
         seen.add(at(5), &BTreeMap::from([(8, "n1".to_owned())]), &mut were_double);
         assert_eq!((seen.begun_after(restart), seen.elsewhere(restart, "n1")), (1, None));
         seen.add(at(9), &alive(&[2]), &mut were_double);

@@ -16,7 +16,7 @@ const META_DATA: &str =
     "instance-id: i-check\nlocal-hostname: checked\npublic-keys:\n  - \"ssh-ed25519 AAAAkey me\"\n";
 const USER_DATA: &str = "#!/bin/sh\necho user data ran\n";
 
-/// The whole check, in a directory that is removed afterwards.
+/// Runs the check in a temporary directory.
 pub fn check() -> Result<()> {
     packages::install(&[Step::Guest, Step::Servers])?;
     let image = guest::image()?;
@@ -46,7 +46,7 @@ fn boot(image: &Path, dir: &Path) -> Result<()> {
     console.ends().context("the guest does not obey its power button")
 }
 
-/// A FAT volume labelled cidata.
+/// Builds the cloud-init seed: a FAT volume labelled `cidata`.
 fn seed(dir: &Path) -> Result<std::path::PathBuf> {
     let path = dir.join("seed.img");
     run(Command::new("mkfs.fat").args(["-C", "-n", "CIDATA"]).arg(&path).arg("1024"))?;

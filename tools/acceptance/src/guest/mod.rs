@@ -51,7 +51,7 @@ pub fn cache_dir() -> Result<PathBuf> {
         .join("scp"))
 }
 
-/// Everything that shapes the image. The hash only has to change when this does.
+/// Hashes all inputs of an image. The hash only has to change when they do.
 fn recipe(own: &[&str]) -> String {
     let mut hasher = DefaultHasher::new();
     for part in own.iter().chain(&[include_str!("initramfs.rs"), include_str!("disk.rs")]) {
@@ -60,12 +60,12 @@ fn recipe(own: &[&str]) -> String {
     format!("{:012x}", hasher.finish() & 0xffff_ffff_ffff)
 }
 
-/// The image, built first if this machine has none of this recipe.
+/// Returns the image's path, after building it if the cache has none for this recipe.
 pub fn image() -> Result<PathBuf> {
     cached(&format!("guest-{}.qcow2", recipe(&[include_str!("init.sh")])), build)
 }
 
-/// `build` gets a directory to work in, and returns the file that it made there.
+/// Returns a cached file, or builds it. `build` gets a working directory, and returns the file that it made there.
 fn cached(name: &str, build: fn(&Path) -> Result<PathBuf>) -> Result<PathBuf> {
     let dir = cache_dir()?;
     let path = dir.join(name);

@@ -18,11 +18,11 @@ use crate::{
     progress,
 };
 
-/// What checks and generates, in the versions that are known to run with the Python of Debian 12.
+/// The validator and the client generator, in versions known to run with Debian 12's Python.
 const TOOLS: [&str; 2] = ["openapi-spec-validator==0.9.0", "openapi-python-client==0.29.1"];
 const CHECK: &str = include_str!("check.py");
 
-/// Runs all of it.
+/// Validates the document, generates a client, and runs it against a city.
 pub fn check() -> Result<()> {
     packages::install(&[Step::OpenApi, Step::Servers])?;
     let binaries = cargo::build_binaries()?;
@@ -34,7 +34,7 @@ fn with_client(city: &mut City, python: &Path) -> Result<()> {
     city.set_flags("n1", "--accelerator none")?;
     city.start("n1")?;
     city.init("n1", "tavira", "PT")?;
-    // There are no API tokens until the first server has found that it is alone, and raises the level.
+    // Retry, because API tokens are unavailable until the new city has raised its format level.
     let token =
         city.scpctl_soon("n1", &["token", "create", "generated", "--user", "admin", "--project", "default"])?;
     city.write("city.pem", city.scpctl("n1", &["context", "show", "--ca"])?)?;

@@ -23,7 +23,7 @@ use crate::{
 
 /// Test programs, and their arguments in the guest.
 const TESTS: [(&str, &str); 2] = [("tunnels", ""), ("inputs", "a_new_city_with_wireguard")];
-/// These need Debian's kernel, so they run here and not in the step `tests`.
+/// Tests that need Debian's kernel, and therefore run here and not in the step `tests`.
 pub const KERNEL_TESTS: [&str; 5] = [
     "bridged_guests_and_floating_ips_are_on_their_vlan_and_on_no_other",
     "the_underlay_shows_no_tenant_bytes_while_encryption_is_on",
@@ -31,9 +31,9 @@ pub const KERNEL_TESTS: [&str; 5] = [
     "tunnels_between_ipv6_servers_are_encrypted_too",
     "a_new_city_with_wireguard_encrypts_its_tunnels",
 ];
-/// The guest needs these to mount its root.
+/// Kernel modules that the guest needs to mount its root.
 const MODULES: [&str; 4] = ["virtio_pci", "9pnet_virtio", "9p", "overlay"];
-/// Several times what the tests take under emulation.
+/// Time limit of the guest: several times what the tests take under emulation.
 const LIMIT_S: &str = "3600";
 
 pub fn check() -> Result<()> {

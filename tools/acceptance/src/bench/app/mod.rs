@@ -42,7 +42,7 @@ const SHARE: &str = "share";
 const TURNS: usize = 9;
 const PAGES_IN_TURN: usize = 20;
 const UPLOAD_BYTES: u64 = 100 << 20;
-/// A slow upload is a result too.
+/// Request timeout. It is long, so that a slow upload is still measured.
 const TIMEOUT_S: u64 = 600;
 
 #[derive(Clone, Copy)]
@@ -121,7 +121,7 @@ pub fn measure() -> Result<Vec<Value>> {
     Ok(measures)
 }
 
-/// Pushes the applications, and serves all of their files with plain Apache too. Returns the way to that.
+/// Pushes the applications, and serves their files with plain Apache too. Returns a client for that Apache.
 fn deploy(city: &City, client: &Outsider, selection: &Selection) -> Result<Browser> {
     let (dir, package) = (city.share().join("plain"), city.share().join("files"));
     create_public_network(city)?;
@@ -163,7 +163,7 @@ fn write_pages(site: &Path) -> Result<()> {
     Ok(fs::write(site.join("files.php"), include_str!("files.php"))?)
 }
 
-/// The first turn only fills caches.
+/// Measures a case on both sides in turns. The first turn only warms the caches.
 fn compare(case: &Case, pushed: &Browser, plain: &Browser, turns: usize) -> Result<[Value; 3]> {
     let mut times = [Vec::new(), Vec::new()];
     for turn in 0..=turns {
@@ -209,7 +209,7 @@ fn pages(browser: &Browser, path: &str, expected: &str) -> Result<Vec<f64>> {
     Ok(timed(browser, &[], &vec![path.to_owned(); 1 + PAGES_IN_TURN], expected)?.split_off(1))
 }
 
-/// Then compares and removes the stored file, which is not timed.
+/// Times an upload. Verifying and removing the stored file afterwards is not timed.
 fn upload(browser: &Browser) -> Result<Vec<f64>> {
     // Browsers do not wait for `100 Continue`.
     let form = ["--form", "file=@../upload.bin", "--header", "Expect:"];

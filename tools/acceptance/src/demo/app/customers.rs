@@ -24,29 +24,29 @@ use crate::{
 const ORDERING: usize = 2;
 const PACE: Duration = Duration::from_millis(100);
 const PACE_IN_OUTAGE: Duration = Duration::from_millis(20);
-/// From then on customers only browse until a server dies, so the promise of 500 orders needs a recovery.
+/// After this many orders, customers only browse until a server dies, so the goal of 500 orders needs a recovery.
 const ORDERS_BEFORE_OUTAGE_MAX: usize = 400;
 const UPLOAD_PACE: Duration = Duration::from_millis(150);
-/// In seconds. A busy machine must not turn a slow answer into a failed one.
+/// Request timeout. It is long, so that a busy machine does not turn a slow response into a failure.
 const PATIENCE_S: u64 = 30;
-/// While a server dies: the next request shows sooner when the shop is back.
+/// Request timeout during an outage. It is short, so that the next request detects the recovery sooner.
 const PATIENCE_IN_OUTAGE_S: u64 = 1;
-/// Longer than the router holds a request for an application that restarts.
+/// Request timeout during a restart. It is longer than the router holds requests for a restarting application.
 const PATIENCE_IN_RESTART_S: u64 = 45;
 
-/// How the shop is reached.
+/// An HTTPS client for an application.
 #[derive(Debug, Clone)]
 pub struct Browser {
     pub client: Outsider,
     pub host: String,
     /// The router's floating IP.
     pub address: String,
-    /// Has the city's CA as `ca.pem`.
+    /// Working directory, which contains the city's CA as `ca.pem`.
     pub dir: PathBuf,
 }
 
 impl Browser {
-    /// For an application that is pushed. Its directory is NAME in the servers' share.
+    /// Creates a client for a pushed application. Its working directory is `name` in the servers' share.
     pub fn of_app(city: &City, client: &Outsider, name: &str) -> Result<Self> {
         let (app, dir) = (city.ask("n1", &["app", "show", name])?, city.share().join(name));
         fs::create_dir_all(&dir)?;
@@ -55,7 +55,7 @@ impl Browser {
         Ok(Self { client: client.clone(), host, address, dir })
     }
 
-    /// The bodies of the answers, which all have to be a success.
+    /// Requests the paths, and returns the response bodies. Fails unless all requests succeed.
     pub fn curl(&self, timeout_s: u64, options: &[&str], paths: &[String]) -> Result<String> {
         let (host, mut curl) = (&self.host, self.client.command("curl"));
         curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--cacert", "ca.pem"]);
@@ -71,7 +71,7 @@ impl Browser {
         self.curl(PATIENCE_S, &[], &[path.to_owned()])
     }
 
-    /// Waits long for the response, but not for a server that is off.
+    /// Sends a request, with a long response timeout but a short one for connecting.
     pub fn request(&self, options: &[&str], path: &str) -> Result<String> {
         self.curl(PATIENCE_IN_RESTART_S, &[&["--connect-timeout", "3"], options].concat(), &[path.to_owned()])
     }
@@ -93,7 +93,7 @@ impl Browser {
     }
 }
 
-/// What the shop has acknowledged, with when, and what has failed.
+/// The requests that the shop has acknowledged, with their times, and those that failed.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     pub orders: Vec<(Instant, u64)>,
@@ -124,7 +124,7 @@ impl Ledger {
     }
 }
 
-/// Some KiB that no other upload has.
+/// Generates a few KiB of content that is unique to this upload.
 fn content(number: u64) -> String {
     format!("<upload {number}>\n").repeat(400)
 }
@@ -206,7 +206,7 @@ impl Customers {
         self.0.shared.ledger().orders.len()
     }
 
-    /// Returns when the requests with the former patience have ended.
+    /// Switches to the short request timeout, and pauses to let earlier requests end.
     pub fn expect_outage(&self) {
         self.0.shared.patience_s.store(PATIENCE_IN_OUTAGE_S, Ordering::Relaxed);
         pause(Duration::from_secs(PATIENCE_IN_OUTAGE_S));

@@ -27,13 +27,13 @@ use crate::cargo;
 pub use self::customers::Browser;
 
 const CLIENT: &str = "10.77.0.201";
-/// Before the server is killed, and after. Neither alone reaches the promise of 500.
+/// Number of orders before the server is killed, and again after. Neither alone reaches the goal of 500.
 const ORDERS_EACH_SIDE: usize = 280;
-/// `scpctl` is not asked more often.
+/// Minimum interval between polls with `scpctl`.
 const ASK_EVERY: std::time::Duration = std::time::Duration::from_millis(200);
 const ROUTER_FOLLOWS_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// A shop that is pushed, with its customers.
+/// A deployed shop, with its customers.
 pub struct Shop {
     pub browser: Browser,
     customers: Customers,
@@ -72,7 +72,7 @@ pub(super) fn servers_of(city: &City, asked: &str, name: &str) -> Option<Vec<Str
     Some(healthy.map(|instance| text(&instance["node"]["name"])).collect())
 }
 
-/// What the city, its servers and the customers' machine show about the router's address. CI keeps only the end of a log.
+/// Collects diagnostics of the router's address from the city, its servers and the client. CI keeps only a log's end.
 fn diagnosis(city: &City, witness: &str, browser: &Browser) -> String {
     let shown = |command: Result<Command>| {
         command.and_then(|mut it| scp_servers::output(&mut it)).unwrap_or_else(|error| format!("{error:#}"))
@@ -113,7 +113,7 @@ pub fn pack(city: &City, name: &str, change: impl Fn(String) -> String) -> Resul
 }
 
 impl Shop {
-    /// Pushes it as the README does, with a new database.
+    /// Pushes the shop as the README does, with a new database.
     pub fn open(city: &City, timeline: &mut Timeline) -> Result<Self> {
         Self::open_with(city, timeline, &[])
     }
@@ -149,7 +149,7 @@ impl Shop {
         self.customers.ledger().failures
     }
 
-    /// The router's node may apply a release a moment after the node that answered `scpctl`.
+    /// Waits until the shop shows this version. The router's node may apply a release after the node that answered `scpctl`.
     fn shows(&self, version: u32) -> Result<()> {
         let (expected, begun) = (format!("Version {version},"), now());
         loop {
@@ -162,7 +162,7 @@ impl Shop {
         }
     }
 
-    /// A second release, a broken one, and a rollback, while customers go on.
+    /// Deploys a second release and a broken one, and rolls back, while customers keep ordering.
     fn deploy(&self, city: &City, timeline: &mut Timeline) -> Result<()> {
         let deployed = self.push_releases(city, timeline);
         let failures = self.failures();

@@ -20,7 +20,7 @@ pub fn fetch(city: &City, name: &str) -> Result<()> {
     packages::update_lists()?;
     let dir = city.share().join(name);
     fs::create_dir_all(&dir)?;
-    // On this machine, which reaches the registries; the servers do not.
+    // Fetch on the host, because the servers cannot reach the registries.
     let mut fetch = std::process::Command::new("bash");
     fetch.arg(script(name)).arg("fetch").current_dir(&dir).env("SCPCTL", city.bin().join("scpctl"));
     run(&mut fetch, name, "fetch")

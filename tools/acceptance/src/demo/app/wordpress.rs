@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Browser;
 
-/// The name of its script, and of the application.
+/// Name of the application and of its script.
 pub const NAME: &str = "wordpress";
 /// The largest page of the REST API.
 const PAGE_ITEMS: usize = 100;
@@ -19,7 +19,7 @@ pub struct WordPress {
 }
 
 impl WordPress {
-    /// The browser's directory has the `cookies` of the script's login.
+    /// Creates a clerk. The browser's directory must contain the `cookies` of the script's login.
     pub fn new(browser: Browser) -> Result<Self> {
         let nonce =
             browser.request(&["--cookie", "cookies"], "/wp-admin/admin-ajax.php?action=rest-nonce")?;
@@ -44,7 +44,7 @@ impl WordPress {
         Ok(self.list("posts&_fields=title")?.iter().filter_map(number).collect())
     }
 
-    /// Up to number `last`. An upload needs both its row and its file.
+    /// Returns the intact uploads up to number `last`. An upload needs both its row and its file.
     pub fn uploads(&self, last: u64) -> Result<BTreeSet<u64>> {
         let path = |item: &Value| {
             let url = item["source_url"].as_str()?;
@@ -79,7 +79,7 @@ impl WordPress {
     }
 }
 
-/// One line of a few KiB that no other upload has.
+/// Generates an upload's content: one unique line of a few KiB.
 pub fn upload(number: u64) -> String {
     format!("This is upload {number}. ").repeat(300)
 }

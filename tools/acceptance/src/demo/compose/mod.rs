@@ -33,7 +33,7 @@ const GOALS: Goals = &[
     ("compose_outage_s", Goal::AtMost(20.0)),
     ("compose_restored", Goal::True),
 ];
-/// Of the application and of its database.
+/// Name of the application and of its database.
 const NAME: &str = "helpdesk";
 
 /// A step that runs until it is dropped.

@@ -28,7 +28,7 @@ use crate::{
 };
 
 const GOALS: Goals = &[
-    // Without the joins, and without `disaster_partner_commands`: the export, the new treaty and the vault.
+    // This count excludes the joins, and `disaster_partner_commands`: the export, the new treaty and the vault.
     ("disaster_commands", Goal::AtMost(2.0)),
     ("disaster_lost_records", ZERO),
     ("disaster_changed_settings", ZERO),
@@ -43,7 +43,7 @@ const GOALS: Goals = &[
 const NEW_SERVERS: [&str; 3] = ["n4", "n5", "n6"];
 const TARGET_SERVER: &str = "n7";
 const DATA_MIB: u64 = 2048;
-/// For one step, with debug builds on a busy machine.
+/// Timeout of one step, allowing for debug builds on a busy machine.
 const TIMEOUT_S: &str = "3600";
 
 pub(super) fn play(city: &mut City, options: Demo) -> Result<()> {
@@ -70,7 +70,7 @@ fn prepare(city: &City, target: &str) -> Result<()> {
     let data_mib = size.context("SCP_DISASTER_MIB must be a whole number")?;
     packages::install(&[Step::Disaster])?;
     match target {
-        // An installed sshd would start with this machine.
+        // Only unpack sshd: if installed, it would start when this machine boots.
         "sftp" => packages::unpack("openssh-server", &city.share().join("openssh"))?,
         "s3" => std::os::unix::fs::symlink(openstack::install_minio()?, city.bin().join("minio"))?,
         "partner" => {}
@@ -93,7 +93,7 @@ fn switch_on(city: &mut City, servers: [&str; 3]) -> Result<()> {
     servers.into_iter().chain([TARGET_SERVER]).try_for_each(|server| city.servers.get(server)?.start())
 }
 
-/// Unlike [`City::step`], it shows the script's messages as they come.
+/// Runs a step of the script. Unlike [`City::step`], it shows the messages as they come.
 fn step(city: &City, server: &str, name: &str) -> Result<()> {
     let mut command = city.command(server, &["timeout", TIMEOUT_S, "bash"])?;
     command.arg(cargo::root().join("tools/acceptance/src/demo/disaster/steps.sh")).arg(name);

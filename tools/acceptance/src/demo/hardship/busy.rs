@@ -28,7 +28,7 @@ const LINK_MBIT_PER_S: u32 = 100;
 const ELECTIONS_MAX: u64 = 2;
 const VOLUME: &str = "bulk";
 const SNAPSHOT: &str = "bulk-snapshot";
-/// Background work yields, so most of it may be left when the load ends.
+/// Timeout for the background work. It has a low priority, so most of it may remain when the load ends.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(600);
 /// A sector more than 4 MiB. The volume repeats a random block of this size, and so has no two equal chunks.
 const BLOCK_BYTES: u64 = (4 << 20) + 512;
@@ -146,7 +146,7 @@ impl Load {
             let mut command = city.command(server, &["sh", "-c", "read -r _; while :; do :; done"])?;
             load.0.push(command.stdin(Stdio::piped()).spawn()?);
         }
-        // The end of their input starts all loops together.
+        // Closing their stdin starts all busy loops at the same time.
         load.0.iter_mut().for_each(|child| drop(child.stdin.take()));
         Ok(load)
     }
@@ -163,7 +163,7 @@ impl Drop for Load {
     }
 }
 
-/// Descriptions by pid. A process is listed only if it is seen twice: a child looks like its parent for a moment.
+/// Describes the serving processes, by pid. Each must be seen twice, because a new child briefly looks like its parent.
 fn serving_processes(city: &City) -> Result<BTreeMap<u32, String>> {
     let program = |pid: u32| {
         let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;

@@ -1,4 +1,4 @@
-//! What the clients saw and what `status` claimed, and the comparison of the two.
+//! Records the clients' results and the claims of `status`, and compares the two.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use crate::demo::clients::Writes;
 const FAILING_AFTER: Duration = Duration::from_secs(15);
 /// A client needs up to this long to notice a recovery: the wait for its next write, and that write.
 const NOTICES_WITHIN: Duration = Duration::from_secs(5);
-/// The client of the VM's disk is a program in the guest, which does not exist until the guest has booted.
+/// Time allowed for the guest's boot. The client of the VM's disk runs in the guest, so it cannot write earlier.
 const BOOTS_WITHIN: Duration = Duration::from_secs(60);
 
 /// One answer of `scpctl status`.
@@ -57,7 +57,7 @@ pub struct History {
 }
 
 impl History {
-    /// None: the client was not failing.
+    /// Classifies a claim that the client's service worked at `at`. `None` if the client was not failing.
     fn verdict(&self, client: Client, at: Instant) -> Option<Verdict> {
         let times = || self.writes.acknowledged(client).map(|write| write.ended);
         let last = times().filter(|time| *time <= at).max().filter(|last| at - *last >= FAILING_AFTER)?;
@@ -85,7 +85,7 @@ impl History {
         samples.filter(|sample| !self.clients_with(verdict, sample).is_empty()).count()
     }
 
-    /// The first lines, lies and clients' errors since a moment, without repetitions that differ only in numbers.
+    /// Lists status lines, false claims and client errors since a moment, without repeats that differ only in numbers.
     pub fn describe(&self, since: Instant) -> String {
         let samples = self.samples.iter().map(|sample| {
             let mark = |verdict| {

@@ -53,7 +53,7 @@ const SCENES: [Scene; 5] = [
     ("full", scenes::full_disks),
     ("power", scenes::power_cut),
 ];
-/// Three times the goal for full disks, so that a slow recovery is still measured.
+/// Timeout for a recovery: three times the goal for full disks, so that a slow recovery is still measured.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LOGS: &str = "/var/tmp/scp-hardship";
@@ -227,7 +227,7 @@ pub(super) fn check_redundancy(city: &City, databases: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the first success, or the last error.
+/// Retries for at most `limit`. Returns the first success, or the last error.
 pub(super) fn retry<T>(limit: Duration, attempt: impl FnMut() -> Result<T>) -> Result<T> {
     scp_servers::retry(limit, RETRY_INTERVAL, attempt)
 }

@@ -55,7 +55,7 @@ impl Hardship<'_> {
     }
 }
 
-/// Returns the duration of the sync.
+/// Writes and syncs a file on the server. Returns the duration of the sync.
 pub fn write_synced(server: &Server) -> Result<Duration> {
     let mut file = File::create(server.path(SYNCED)?)?;
     file.write_all(CANARY)?;
@@ -100,7 +100,7 @@ fn kill_leader(demo: &mut Hardship) -> Result<f64> {
     Ok(took)
 }
 
-/// The link that returns last is that of the VM's server.
+/// Simulates a restart of the network switch. The link of the VM's server returns last.
 pub(super) fn switch_restart(demo: &mut Hardship) -> Result<()> {
     let home = demo.city.servers_of(&vm_processes()?, &demo.monitor.services.vm_id).pop();
     let home = home.context("the VM does not run")?;
@@ -136,7 +136,7 @@ pub(super) fn full_disks(demo: &mut Hardship) -> Result<()> {
     Ok(())
 }
 
-/// Also takes the space that the server frees meanwhile, as a runaway log would.
+/// Keeps the disk full, taking any space that the server frees, as a runaway log would.
 fn keep_full(server: &Server) -> Result<()> {
     let (started, path, mut refusals) = (now(), server.path("/var/lib/scp/canary-full")?, Vec::new());
     while started.elapsed() < DISKS_FULL {
@@ -151,11 +151,11 @@ fn keep_full(server: &Server) -> Result<()> {
     Ok(())
 }
 
-/// Leaves an unsynced file, as proof that the cut drops data. Call [`write_synced`] before.
+/// Cuts the power, leaving an unsynced file as proof that the cut drops data. Call [`write_synced`] first.
 pub fn cut_power(server: &mut Server) -> Result<()> {
-    // A process could otherwise sync the whole file system between the write and the cut.
+    // Stop all processes first, or one could sync the whole file system between the write and the cut.
     server.stop_processes()?;
-    // ext4 writes a truncated file out when it is closed.
+    // Append instead of truncating, because ext4 flushes a truncated file when it is closed.
     File::options().create(true).append(true).open(server.path(UNSYNCED)?)?.write_all(CANARY)?;
     server.kill_everything().map(drop)
 }

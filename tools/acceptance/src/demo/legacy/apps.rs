@@ -23,11 +23,11 @@ use crate::{
 };
 
 const CLIENT: &str = "10.77.0.201";
-/// In the content of every private file.
+/// Marker text in every private file.
 const SECRET: &str = "confidential";
 const PRIVATE_IN_PACKAGE: [&str; 6] =
     ["town.sql", "backup/town.sql.gz", "server.key", "index.php~", "settings.php.bak", ".passwords"];
-/// It has the same content, and must be served: otherwise the search for private files proves nothing.
+/// A public file with the same marker. It must be served, or the search for private files proves nothing.
 const PUBLIC: &str = ".well-known/security.txt";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +95,7 @@ pub enum Client {
     ImageFiles,
 }
 
-/// What can be lost.
+/// The kinds of data whose loss is counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     File,
@@ -121,7 +121,7 @@ impl Client {
         Self::ALL[self as usize].2
     }
 
-    /// None: it only reads.
+    /// The kind of data that the client writes; `None` if it only reads.
     pub fn writes(self) -> Option<Kind> {
         Self::ALL[self as usize].3
     }
@@ -217,7 +217,7 @@ impl Apps {
         }
     }
 
-    /// What is lost of WordPress's set-up. The login's cookie is valid only with the keys in `wp-config.php`.
+    /// Lists the lost parts of WordPress's set-up. The login's cookie is valid only with the keys in `wp-config.php`.
     pub fn lost_set_up(&self) -> Result<Vec<(Kind, &'static str)>> {
         let Some(WordPress { browser, .. }) = &self.wordpress else { return Ok(Vec::new()) };
         let (plugin, picture) = (browser.get("/?tides")?, fs::read(browser.dir.join("before.png"))?);

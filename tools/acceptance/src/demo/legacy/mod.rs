@@ -62,12 +62,12 @@ const GOALS: Goals = &[
 
 const PACE: Pace =
     Pace { interval: Duration::from_millis(700), overlap_after: Duration::from_secs(2), in_flight_max: 3 };
-/// For a check that one failed request would spoil.
+/// How long to retry a check that one failed request would spoil.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Scene = (&'static str, fn(&mut Legacy) -> Result<()>);
 
-/// No request may fail in these.
+/// The scenes of planned changes, during which no request may fail.
 const PLANNED: [Scene; 3] = [("push", push), ("rollback", roll_back), ("drain", drain)];
 const POWER_CUTS: [Scene; 2] = [("server_power_cut", cut_server), ("city_power_cut", cut_city)];
 
@@ -118,7 +118,7 @@ fn select(list: &str) -> Result<Vec<App>> {
 }
 
 impl Legacy<'_> {
-    /// Sets a figure only when all of its scenes have run.
+    /// Runs the scenes. A figure is set only when all of its scenes have run.
     fn run(&mut self) -> Result<()> {
         self.run_scene(("start", |_| Ok(())))?;
         let started = now();
@@ -271,7 +271,7 @@ impl Legacy<'_> {
         servers.iter().try_for_each(|it| self.city.scpctl("n1", &["node", "uncordon", it]).map(drop))
     }
 
-    /// A file is most at risk just after its acknowledgement.
+    /// Waits for the next acknowledged file, because a file is most at risk just then.
     fn wait_for_file(&self) {
         let (since, known) = (now(), lock(self.writes).0.len());
         let is_file = |it: &Write<Client>| {
@@ -297,7 +297,7 @@ fn roll_back(demo: &mut Legacy) -> Result<()> {
     })
 }
 
-/// Every application moves, and all end on one server.
+/// Drains servers so that every application moves, and all end up on one server.
 fn drain(demo: &mut Legacy) -> Result<()> {
     let homes = demo.homes()?;
     let emptiest =
@@ -328,7 +328,7 @@ fn cut_server(demo: &mut Legacy) -> Result<()> {
     demo.wait_for_clients(|writes, client| writes.has_written(client, off))?;
     demo.figures.set(OUTAGE, demo.longest_gaps(cut).map(|gap| gap.1).fold(0.0, f64::max));
     progress!("{OUTAGE}: {}", demo.figures.values[OUTAGE]);
-    // The server's own replicas must not be needed.
+    // Read back now, to show that the lost server's replicas are not needed.
     demo.audit()?;
     demo.city.start(&name)?;
     ensure!(has_lost_canary(demo.city.servers.get(&name)?)?, "{name} has not lost its unsynced file");

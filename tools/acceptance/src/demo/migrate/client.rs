@@ -16,7 +16,7 @@ use scp_servers::{now, pause};
 use crate::background::lock;
 
 const INTERVAL: Duration = Duration::from_millis(10);
-/// A connection that is silent for so long counts as broken.
+/// A connection that is silent for this long counts as broken.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// An ICMP echo request with its checksum.
 const PING: [u8; 8] = [8, 0, 0xf7, 0xff, 0, 0, 0, 0];
@@ -27,11 +27,11 @@ struct Shared {
     is_broken: AtomicBool,
 }
 
-/// Its thread ends when it is dropped.
+/// Probes the guest from a thread, which ends when this value is dropped.
 pub struct Probe(Arc<Shared>);
 
 impl Probe {
-    /// `exchange` returns whether there was an answer.
+    /// Calls `exchange` in a loop. It returns whether the guest answered.
     fn start(mut exchange: impl FnMut() -> io::Result<bool> + Send + 'static) -> Self {
         let shared = Arc::<Shared>::default();
         let weak = Arc::downgrade(&shared);
@@ -71,9 +71,9 @@ impl Probe {
         Ok(Self::start(move || {
             let mut packet = [0; 128];
             let _ = socket.send(&PING);
-            // The type follows the IP header.
+            // The ICMP type follows the IP header; 0 is an echo reply.
             let is_answered = socket.recv(&mut packet).is_ok_and(|length| length > 20 && packet[20] == 0);
-            // Late answers would otherwise hide the start of the next pause.
+            // Discard late replies, which would hide the start of the next pause.
             socket.set_nonblocking(true)?;
             while socket.recv(&mut packet).is_ok() {}
             socket.set_nonblocking(false).map(|()| is_answered)
@@ -88,7 +88,7 @@ impl Probe {
         lock(&self.0.answers).last().is_some_and(|last| *last > moment)
     }
 
-    /// The longest time between two answers, of those that end after the moment.
+    /// The longest gap between two answers, among the gaps that end after `since`.
     pub fn longest_pause_ms(&self, since: Instant) -> u64 {
         let answers = lock(&self.0.answers);
         let pauses = answers.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0]);

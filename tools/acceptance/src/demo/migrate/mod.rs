@@ -33,7 +33,7 @@ use crate::args;
 const VM: &str = "mover";
 const CLIENT: &str = "10.77.0.200";
 const MOVES: u64 = 10;
-/// The guest checks all of its pattern within so many pages.
+/// Number of pages after which the guest has checked its whole memory pattern.
 const PATTERN_PAGES: u64 = 16 * 64;
 const GOALS: Goals = &[
     ("migration_broken_connections", ZERO),
@@ -41,7 +41,7 @@ const GOALS: Goals = &[
     ("migration_bad_pages", ZERO),
     ("migration_late_records", ZERO),
     ("migration_restarts", ZERO),
-    // The median.
+    // The median pause of the migrations.
     ("migration_pause_ms", Goal::Target(500.0)),
 ];
 
@@ -49,7 +49,7 @@ struct Scene {
     id: String,
     records: RecordWatch,
     ping: Probe,
-    /// The client has opened the first, and the guest the second.
+    /// Two TCP connections: the first opened by the client, the second by the guest.
     connections: [Probe; 2],
 }
 
@@ -128,13 +128,13 @@ fn move_around(city: &City, timeline: &mut Timeline, figures: &mut Figures, scen
     Ok(())
 }
 
-/// The upper one of the middle two.
+/// Returns the median. For an even count, that is the upper of the two middle values.
 fn median(mut values: Vec<u64>) -> u64 {
     values.sort_unstable();
     values[values.len() / 2]
 }
 
-/// After the moves that must not have disturbed it.
+/// Checks that the migrations have not disturbed the guest.
 fn check_guest(city: &City, figures: &mut Figures, scene: &Scene) -> Result<()> {
     let pages = || -> Option<(u64, u64)> {
         let said = ssh_within(SOON, city, VM, "cat /run/pages").ok()?;
@@ -161,7 +161,7 @@ enum Failure {
     DestinationHangs,
 }
 
-/// Lets one side fail while both have a QEMU for the guest.
+/// Makes the source or the destination fail during a migration, while both run a QEMU for the guest.
 fn interrupt(city: &mut City, timeline: &mut Timeline, scene: &Scene, failure: Failure) -> Result<()> {
     whole(city)?;
     let from = home_of(city, VM)?;

@@ -37,9 +37,9 @@ const GOALS: Goals = &[
 const IMPORTS: [(&str, Option<u32>); 2] = [("dump_import", None), ("vm_import", Some(20))];
 const CLIENT: &str = "10.77.0.200";
 const DUMP_MIB: u64 = 1024;
-/// For an upload or an import, with debug builds on a busy machine.
+/// Timeout of an upload or an import, allowing for debug builds on a busy machine.
 const TIMEOUT_S: &str = "3600";
-/// The member on the server that was off has to receive the whole import.
+/// Timeout for the resync, in which the member on the restarted server receives the whole import.
 const RESYNCED_WITHIN: Duration = Duration::from_secs(900);
 const REMOVED_WITHIN: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ fn scenes(city: &mut City, figures: &mut Figures) -> Result<()> {
     })
 }
 
-/// Returns the operation, whose client is dead and whose runner is off.
+/// Starts an import, then kills its client and cuts the power of its server. Returns the operation.
 fn interrupt(city: &mut City, client: &Outsider, kind: &str, link_rate: Option<u32>) -> Result<Value> {
     if link_rate.is_some() {
         city.on_all(|server| server.set_link_rate(link_rate))?;

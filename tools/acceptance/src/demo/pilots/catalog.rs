@@ -9,7 +9,7 @@ pub enum Migration {
 }
 
 impl Migration {
-    /// As in the JSON of `scpctl app analyse`.
+    /// The path's name in the JSON of `scpctl app analyse`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Paas => "paas",
@@ -21,25 +21,25 @@ impl Migration {
 
 #[derive(Debug)]
 pub struct Pilot {
-    /// Its directory in `examples/`.
+    /// Name of the example's directory in `examples/`.
     pub name: &'static str,
     pub project: &'static str,
     pub migration: Migration,
-    /// A command for this machine, in a copy of that directory: the servers reach no registry.
+    /// Command that fetches dependencies into a copy of the example. It runs on the host: the servers reach no registry.
     pub prepare: &'static str,
-    /// The package and the dump for `scpctl app analyse`, relative to that directory.
+    /// The package and the dump for `scpctl app analyse`, relative to the example's directory.
     pub analysed: &'static [&'static str],
     /// The path of the first page, and texts that it has from the database.
     pub home: &'static str,
     pub shows: &'static [&'static str],
     /// Paths that the first page loads.
     pub assets: &'static [&'static str],
-    /// Where its form is posted, and the form's fields beside `text`.
+    /// The path to which the form is posted, and the form's fields besides `text`.
     pub action: &'static str,
     pub fields: &'static [&'static str],
     /// The page that shows the latest `text`.
     pub latest: &'static str,
-    /// JSON with every `text`.
+    /// Path of a JSON export that contains every `text`.
     pub export: &'static str,
     /// If the form takes a file as `photo`: the path below which the export's `photo` is served.
     pub photos: Option<&'static str>,
@@ -65,7 +65,7 @@ pub const PILOTS: [Pilot; 5] = [
         name: "participate",
         project: "participate",
         migration: Migration::Paas,
-        // The servers' own Python, because another one may choose wheels that it refuses.
+        // Use the servers' Python, because another version may choose incompatible wheels.
         prepare: "/usr/bin/python3 -m venv venv && venv/bin/pip wheel --quiet --wheel-dir wheels -r requirements.txt && rm -r venv",
         analysed: &[".", "schema.sql"],
         home: "/",

@@ -13,19 +13,19 @@ use scp_servers::{City, now, pause, wait_for, wait_until};
 use super::{catalog::Migration, site::Site};
 use crate::demo::{common::server_of, timeline::Timeline};
 
-/// For each example, before the server is killed and again after.
+/// Number of writes to each example before the server is killed, and again after.
 const WRITES_EACH_SIDE: usize = 20;
 const PACE: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT_S: u64 = 20;
-/// An emulated Debian has to boot, and to recover its MariaDB.
+/// Timeout for a recovery, in which an emulated Debian has to boot and recover its MariaDB.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(900);
-/// The city chooses the new primary, so switchovers may never reach a particular server.
+/// Limit on switchovers. The city chooses the new primary, so they may never reach a particular server.
 const SWITCHOVERS_MAX: usize = 2;
 
-/// No text is sent twice.
+/// Counter that makes every posted text unique.
 static NEXT_ENTRY: AtomicUsize = AtomicUsize::new(1);
 
-/// The texts that one example has acknowledged, with when.
+/// The texts that one example has acknowledged, with their times.
 type Ledger = Vec<(Instant, String)>;
 
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ fn primary(city: &City, site: &Site) -> Result<&'static str> {
     server_of(&shown[field]).with_context(|| format!("{} is on no server", site.pilot.name))
 }
 
-/// Returns whether the primary is on that server in the end.
+/// Tries to move the primary to `server` by switchovers. Returns whether it is there.
 fn move_primary(city: &City, site: &Site, server: &str) -> Result<bool> {
     for _ in 0..SWITCHOVERS_MAX {
         if primary(city, site)? != server {
@@ -122,7 +122,7 @@ fn await_writes(sites: &[Site], counts: &[AtomicUsize]) -> Result<()> {
     Ok(())
 }
 
-/// Returns a ledger for each site. The server stays off.
+/// Kills a server while visitors write, and returns a ledger for each site. The server stays off.
 fn kill_under_load(
     city: &mut City,
     server: &str,

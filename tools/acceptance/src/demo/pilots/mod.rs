@@ -34,7 +34,7 @@ use crate::{
 };
 
 const VISITOR: &str = "10.77.0.201";
-/// What `examples/README.md` lists; the image and the keypair have their default names.
+/// The settings that `examples/README.md` lists. The image and the keypair have their default names.
 const VM_SETTINGS: [(&str, &str); 2] = [("FLAVOR", "pilot"), ("SSH_KEY", "../me.key")];
 
 const GOALS: Goals = &[
@@ -109,7 +109,7 @@ fn analyse(city: &City, pilot: &Pilot) -> Result<()> {
     Ok(())
 }
 
-/// What an administrator provides before the first deployment.
+/// Creates the resources that an administrator provides before the first deployment.
 fn supply(city: &City, image: &Path) -> Result<()> {
     let image = image.to_string_lossy();
     for words in [
@@ -123,7 +123,7 @@ fn supply(city: &City, image: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the examples that work.
+/// Deploys all examples, and returns those that work.
 fn deploy_all(city: &City, screenshots: &Path, timeline: &mut Timeline) -> Result<Vec<Site>> {
     let visitor = city.servers.outsider("visitor", VISITOR)?;
     let mut sites = Vec::new();

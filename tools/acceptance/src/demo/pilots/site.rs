@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::catalog::Pilot;
 use crate::demo::{app::Browser, common::items};
 
-/// Emulated guests are slow, most of all at their first request.
+/// Request timeout. Emulated guests are slow, especially at their first request.
 const PATIENCE_S: u64 = 180;
 const REPLICA_LAG_MAX: Duration = Duration::from_secs(10);
 /// The signature and header of a PNG of one pixel: enough for PHP's `getimagesize`.

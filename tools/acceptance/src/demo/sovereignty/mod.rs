@@ -139,7 +139,7 @@ impl Demo<'_> {
         Ok(hits)
     }
 
-    /// Águeda answers for its servers, and for what it gave to Manchester. Manchester answers for the project that it imported.
+    /// Whether a city lists the hit. Águeda covers its servers and what it sent away; Manchester covers the imported project.
     fn is_listed(&self, hit: &Hit, home: &Value, partner: &Value) -> bool {
         if !MANCHESTER.servers.contains(&hit.server.as_str()) {
             return hit.is_listed(home, &self.searcher.names);

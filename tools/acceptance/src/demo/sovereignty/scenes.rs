@@ -136,7 +136,7 @@ impl Demo<'_> {
         let is_intact = (late, missing, lost) == (Some(0), Some(0), 0);
         self.risks.record("integrity", holds(is_intact, "a record is lost, or a fenced guest has written"));
         self.observe("a server was killed, and another one was frozen")?;
-        // The city's log is on every server.
+        // Exempt the Raft log and the state's backups, which every server of the city has.
         let abroad = self
             .seen
             .iter()
@@ -201,7 +201,7 @@ impl Demo<'_> {
         Ok(())
     }
 
-    /// The partner's backups are from before the erasure, so this also shows that the certificate has to list them.
+    /// Rebuilds the city from the partner's backups. They predate the erasure, which shows why the certificate must list them.
     fn lose_the_city(&mut self, partner: &Value) -> Result<()> {
         for name in AGUEDA.servers {
             let server = self.city.servers.get(name)?;
@@ -228,7 +228,7 @@ impl Demo<'_> {
         self.compare_with_certificates(&home, partner)
     }
 
-    /// The history of `scpctl where` has every place in which any search has found a marker.
+    /// Checks that the history of `scpctl where` has every place in which any search has found a marker.
     fn check_history(&mut self) -> Result<()> {
         let (home, partner) =
             (self.holdings(&AGUEDA, "2000-01-01")?, self.holdings(&MANCHESTER, "2000-01-01")?);
@@ -248,7 +248,7 @@ impl Demo<'_> {
         Ok(certificate)
     }
 
-    /// Returns Manchester's certificate.
+    /// Erases the project, and returns Manchester's erasure certificate.
     fn erase(&mut self) -> Result<Value> {
         self.run(&AGUEDA, "require_two_people")?;
         self.check("administrators", "administrator_alone");

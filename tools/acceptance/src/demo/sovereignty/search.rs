@@ -36,7 +36,7 @@ const FOLDER: &str = "nas/";
 /// A file with a marker.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hit {
-    /// Empty for the backup folder, which all servers see.
+    /// The server that has the file. Empty for the backup folder, which all servers see.
     pub server: String,
     pub path: String,
     pub marker: String,
@@ -79,7 +79,7 @@ impl Hit {
         self.place() == "vault" && entry["name"] == name.map_or(super::PROJECT, String::as_str)
     }
 
-    /// Whether a certificate of its server's city lists it as left.
+    /// Whether the erasure certificate of the server's city lists this hit as remaining data.
     pub fn is_left(&self, certificate: &Value) -> bool {
         items(&certificate["left"]).any(|it| {
             let mut places = text(&it["place"]).split([' ', ',']);
@@ -89,12 +89,12 @@ impl Hit {
     }
 }
 
-/// What the searches need to know, and retain: a city forgets it with the erasure.
+/// The data that searches need. It is retained here, because a city forgets it with the erasure.
 #[derive(Debug, Default)]
 pub struct Searcher {
     projects: BTreeSet<String>,
     node_ids: BTreeMap<String, String>,
-    /// Of volumes and databases, by their ids.
+    /// Names of volumes and databases, by id.
     pub names: BTreeMap<String, String>,
 }
 

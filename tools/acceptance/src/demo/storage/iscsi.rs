@@ -23,12 +23,12 @@ use crate::{
 
 const VOLUME: &str = "ledger";
 const INITIATOR: &str = "10.77.0.202";
-/// Outside the allowed range.
+/// An address outside the export's allowed range.
 const NEIGHBOUR: &str = "10.77.0.203";
-/// Before the server is killed, and after.
+/// Number of records written before the server is killed, and again after.
 const RECORDS_EACH_SIDE: usize = 300;
 const RECORD_BYTES: usize = 4096;
-/// The firewall drops a connection that it does not allow.
+/// Connect timeout, because the firewall silently drops a connection that it does not allow.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Target {
@@ -46,10 +46,10 @@ impl Target {
     }
 }
 
-/// One session for all records. It sends no flush, so only the target makes a record durable.
+/// Writes all records in one iSCSI session. It sends no flush, so only the target makes a record durable.
 struct Writer {
     child: KillOnDrop,
-    /// The last line of each write.
+    /// Receives the last output line of each write.
     outcomes: mpsc::Receiver<String>,
 }
 
@@ -88,7 +88,7 @@ impl Writer {
     }
 }
 
-/// Never 0, which an unwritten record has.
+/// The byte that fills a record. It is never 0, the content of an unwritten record.
 fn pattern(record: usize) -> u8 {
     (record % 255) as u8 + 1
 }

@@ -23,7 +23,7 @@ use super::{
 use crate::args;
 
 const VM: &str = "archive";
-/// Encrypted by default.
+/// Name of the volume that is encrypted by default.
 const ENCRYPTED: &str = "records";
 const UNENCRYPTED: &str = "control";
 
@@ -49,12 +49,12 @@ fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Re
     create_volumes(city, timeline)?;
     scrub::play(city, timeline, figures)?;
     plaintext::play(city, timeline, figures)?;
-    // It would compete for the processors.
+    // Stop the VM, which would compete for the processors.
     city.scpctl("n1", &["vm", "stop", VM, "--wait"])?;
     iscsi::play(city, timeline, figures)
 }
 
-/// Only the scrub, in a city that has the guest image. It fails unless every flipped bit is repaired.
+/// Runs only the scrub, in a city that has the guest image. Fails unless every flipped bit is repaired.
 pub(super) fn flip_bits(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let mut figures = Figures::new(GOALS);
     create_volumes(city, timeline)?;

@@ -17,7 +17,7 @@ use crate::{
     progress,
 };
 
-/// In MiB: beyond what the scrub has used.
+/// Offset of the marker in MiB, beyond the range that the scrub has used.
 const MARKER_AT: u64 = 8;
 
 pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
@@ -71,7 +71,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     Ok(())
 }
 
-/// From the server of the VM, which has the project's network. It is repeated until the database answers.
+/// Runs a statement from the VM's server, which has the project's network. Retries until the database answers.
 fn query(city: &City, database: &Shop, statement: &str) -> Result<String> {
     let answer = || {
         let vm = city.ask("n1", &["vm", "show", super::VM]).ok()?;

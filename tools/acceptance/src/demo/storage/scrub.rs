@@ -16,9 +16,9 @@ use crate::demo::{
     timeline::Timeline,
 };
 
-/// Where a replica's file has the first byte of its volume.
+/// Offset of the volume's first byte in a replica's file.
 const DATA_OFFSET: u64 = 65 << 20;
-/// In three blocks of the 4 MiB that the guest writes.
+/// Offsets of the flipped bits, in three blocks of the 4 MiB that the guest writes.
 const FLIPPED: [u64; 3] = [17, (1 << 20) + 4095, (3 << 20) + 2048];
 
 pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
@@ -40,7 +40,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
         }
         file.sync_all()?;
         flipped += FLIPPED.len();
-        // It fails if damage is left, which the figures then show.
+        // Continue if the check fails because damage remains: the figures show that.
         let outcome = city
             .scpctl("n1", &["volume", "check", ENCRYPTED])
             .map_or_else(|it| format!("{it:#}"), |_| "done".into());

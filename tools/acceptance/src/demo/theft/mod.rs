@@ -26,9 +26,9 @@ use crate::{
 
 const STOLEN: &str = "n3";
 const PARTNER: &str = "n4";
-/// What `docs/operating/encryption.md` lists as not encrypted.
+/// The secrets that `docs/operating/encryption.md` lists as not encrypted.
 const LISTED: [&str; 3] = ["relay_password", "mirror_password", "webhook"];
-/// What the released platform stores in the clear.
+/// The secrets that the released version stores unencrypted.
 const FOUND_IN_RELEASE: [&str; 7] = [
     "variable",
     "application_database_password",

@@ -32,7 +32,7 @@ const GOALS: Goals = &[
     // Pages for which the application saw another address or scheme than the visitor's.
     ("wrong_client_addresses", ZERO),
     ("anonymous_pages", ZERO),
-    // From the command that disables the clerk until all three routers refuse her session.
+    // Time from the command that disables the clerk until all three routers refuse her session.
     ("leaver_access_s", Goal::AtMost(300.0)),
     ("mails_lost", ZERO),
     // Distinct certificates for *.DOMAIN that the routers present, verified with Pebble's root.
@@ -42,7 +42,7 @@ const GOALS: Goals = &[
 ];
 
 const GATEWAY: &str = "n4";
-/// For one step, with debug builds on a busy machine.
+/// Timeout of one step, allowing for debug builds on a busy machine.
 const TIMEOUT_S: &str = "900";
 
 pub(super) fn play(city: &mut City, options: Demo) -> Result<()> {

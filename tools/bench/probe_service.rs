@@ -10,12 +10,12 @@ use scp_mesh::{
 };
 use scp_model::NodeId;
 
-/// Answers the leader's questions about silence, and nothing else.
+/// Answers only the leader's queries about silent nodes.
 #[derive(Default)]
 pub struct ProbeService(Mutex<Option<Observer>>);
 
 impl ProbeService {
-    /// From now on the observer is asked.
+    /// Sets the observer that answers the queries.
     pub fn open(&self, observer: Observer) {
         *self.0.lock().expect("nothing panics while it holds this lock") = Some(observer);
     }

@@ -44,7 +44,7 @@ impl Process {
         Ok(kill_process(self.number()?, signal)?)
     }
 
-    /// Returns when it has ended, or after so long.
+    /// Waits for the process to exit, for at most `limit`.
     fn ends_within(&self, limit: Timespec) -> Result<()> {
         let process = pidfd_open(self.number()?, PidfdFlags::empty())?;
         poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&limit))?;
@@ -62,9 +62,9 @@ impl Process {
         Ok(self.child.try_wait()?)
     }
 
-    /// As `kill -9`, and gone when this returns.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -73,7 +73,7 @@ impl Process {
         cpu_of(&self.pid().to_string())
     }
 
-    /// The end of what it said, for who has to explain a failure.
+    /// Returns the end of the process's log, for error messages.
     pub fn log_end(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<_> = text.lines().collect();
@@ -83,9 +83,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // One that has ended leaves its number to others.
+        // Signal only a running process, because the pid of one that has exited may be reused.
         if matches!(self.child.try_wait(), Ok(None)) && self.signal(Signal::TERM).is_ok() {
-            // It is killed if it does not.
+            // Ignore a timeout: the process is then killed.
             let _ = self.ends_within(END_MAX);
         }
         self.kill();
@@ -100,7 +100,7 @@ pub fn cpu_of(pid: &str) -> Duration {
 /// User and system time from `/proc/PID/stat`: fields 14 and 15. The name of the process, in parentheses,
 /// may hold anything.
 fn cpu(stat: &str) -> Option<Duration> {
-    // Linux counts in hundredths of a second here, whatever its own clock does.
+    // `/proc` counts in hundredths of a second, regardless of the kernel's tick rate.
     const TICK_MS: u64 = 10;
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut ticks = fields.split(' ').skip(11).map(str::parse::<u64>);
@@ -151,7 +151,7 @@ pub fn spinner() -> Result<Process> {
     Process::spawn(&mut command, Path::new("/dev/null"))
 }
 
-/// Counts the syncs of some processes until it is asked.
+/// Counts the syncs of some processes until `end` is called.
 pub struct Syncs {
     strace: Process,
     report: PathBuf,
@@ -168,7 +168,7 @@ impl Syncs {
         Ok(Self { strace: Process::spawn(&mut command, &dir.join("strace.log"))?, report })
     }
 
-    /// `fsync` and `fdatasync` that succeeded.
+    /// Stops counting, and returns the number of successful `fsync` and `fdatasync` calls.
     pub fn end(self) -> Result<usize> {
         let mut strace = self.strace;
         strace.end(Signal::INT)?;

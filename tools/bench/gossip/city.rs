@@ -17,7 +17,7 @@ use scp_state::{State, node_id_of};
 
 pub const CITY: CityId = CityId::from_u128(1);
 
-/// Who is in the city.
+/// A member of the benchmark's city.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seated {
     pub public_key: PublicKey,
@@ -38,7 +38,7 @@ pub struct LeaderState {
     proposals: u128,
 }
 
-/// What the leader decided.
+/// The leader's decision about a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Down(NodeId),
@@ -68,7 +68,7 @@ fn admission(number: usize, seated: &Seated) -> Result<AdmitNode> {
 }
 
 impl LeaderState {
-    /// A city of these, the first of whom leads.
+    /// Creates a city of these members, with the first as its leader.
     pub fn new(seated: &[Seated]) -> Result<Self> {
         let first = admission(0, seated.first().context("a city has a node")?)?;
         let (leader, since) = (first.node, SystemClock.now());
@@ -112,7 +112,7 @@ impl LeaderState {
         result.map_err(|rejection| anyhow::anyhow!("{:?}: {rejection}", proposal.command))
     }
 
-    /// Leads until the process ends; tells every verdict when it is applied.
+    /// Runs the leader's loop until the process ends. Calls `tell` with each verdict once it is applied.
     pub async fn lead(mut self, observer: Observer, tell: impl Fn(Verdict)) -> Result<()> {
         self.since = SystemClock.now();
         loop {
@@ -128,7 +128,7 @@ impl LeaderState {
                 let verdict = match &command {
                     Command::MarkNodeDown(down) => Verdict::Down(down.node),
                     Command::MarkNodeUp(up) => Verdict::Up(up.node),
-                    // Nothing runs in this city.
+                    // Ignore other commands, because this city has no workloads.
                     _ => continue,
                 };
                 self.apply(Actor::Leader(me), command)?;

@@ -43,16 +43,16 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// Set inside of the namespaces.
+/// Environment variable that is set inside the benchmark's namespaces.
 const INSIDE: &str = "SCP_BENCH_GOSSIP_INSIDE";
 const MEMBERS: usize = 100;
 const MEMBERS_QUICK: usize = 40;
-/// One cell of gossip, and one window of what a machine with two cores can start.
+/// Maximum number of members: one gossip cell, and as many as a machine with two cores can start.
 const MEMBERS_MAX: usize = 200;
-/// Below this there would be nobody left to observe those that are killed.
+/// Minimum number of members. With fewer, none would remain to observe those that are killed.
 const MEMBERS_MIN: usize = 10;
 
-/// How much is measured.
+/// The size of a benchmark run.
 pub struct Plan {
     pub members: usize,
     pub pairs: usize,
@@ -91,8 +91,8 @@ fn plan() -> Result<Plan> {
     Ok(Plan { members, pairs })
 }
 
-/// Runs this again where nothing else is: the packets counted and lost are its own, and whatever it starts
-/// ends with it.
+/// Re-executes this program in new namespaces, so that only its own packets are counted and dropped, and all
+/// its children end with it.
 fn enter() -> Result<()> {
     let this: PathBuf = env::current_exe()?;
     let status = Command::new("unshare")

@@ -35,16 +35,16 @@ const PORT: u16 = 7600;
 const ZONES: usize = 4;
 /// The list of all members, in the run's directory.
 const LIST: &str = "members";
-/// What changes when an update is measured.
+/// Key of the fact that is changed to measure update propagation.
 const FACT: &str = "mark";
-/// As a node does.
+/// Interval at which facts are published, as on a real node.
 const FACTS_INTERVAL: Duration = Duration::from_secs(2);
 
 fn home(dir: &Path, at: usize) -> std::path::PathBuf {
     dir.join(format!("m{at}"))
 }
 
-/// Makes keys and certificates of a city of so many, and the list of them.
+/// Generates keys and certificates for `count` members, and the member list.
 pub fn prepare(dir: &Path, count: usize) -> Result<()> {
     let now = SystemClock.now();
     let authority = Authority::create(CITY, &Name::new("bench")?, now)?;
@@ -71,7 +71,7 @@ fn parse(line: &str) -> Result<Seated> {
     Ok(Seated { public_key: PublicKey(key), address: address.parse()?, zone: Name::new(zone)? })
 }
 
-/// Runs until stdin ends.
+/// Runs member number `at` until stdin ends.
 pub fn run(dir: &Path, at: usize) -> Result<()> {
     let list = fs::read_to_string(dir.join(LIST))?;
     let seated: Vec<_> = list.lines().map(parse).collect::<Result<_>>()?;
@@ -123,7 +123,7 @@ async fn live(seated: &[Seated], at: usize, identity: Identity) -> Result<()> {
     }
 }
 
-/// What `scpd` tells of itself.
+/// Publishes the same facts as `scpd`.
 async fn speak(gossip: &Gossip) {
     let mut ticks = tokio::time::interval(FACTS_INTERVAL);
     let begun = tokio::time::Instant::now();

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::sides::Which;
 
-/// Addresses of a side: a network of 65,536.
+/// The /16 prefix of a side's addresses.
 fn prefix(side: Which) -> [u8; 2] {
     match side {
         Which::Ours => [127, 1],
@@ -19,7 +19,7 @@ fn prefix(side: Which) -> [u8; 2] {
     }
 }
 
-/// Where a member lives.
+/// Returns a member's address.
 pub fn address(side: Which, at: usize) -> Ipv4Addr {
     let [a, b] = prefix(side);
     let (c, d) = (at / 200, at % 200 + 1);
@@ -40,7 +40,7 @@ pub fn up() -> Result<()> {
     nft(&rules)
 }
 
-/// So many packets of a hundred get lost, on both sides.
+/// Drops this percentage of packets, on both sides.
 pub fn lose(percent: u8) -> Result<()> {
     let drop = format!("ip daddr 127.0.0.0/8 numgen random mod 100 < {percent} drop");
     nft(&format!("add rule inet bench lost {drop}\n"))

@@ -11,14 +11,14 @@ use rustix::process::{Pid, Signal};
 use scp_bench::process::{cpu_of, memory_kib};
 use tokio::time::Instant;
 
-/// Killed when it is dropped.
+/// A child process, which is killed on drop.
 pub struct Process {
     child: Child,
     stdin: ChildStdin,
 }
 
 impl Process {
-    /// Each line goes to `heard` with the moment at which it was read, on a thread of its own.
+    /// Starts a process. A separate thread passes each output line to `heard`, with the time at which it was read.
     pub fn spawn(
         command: &mut Command,
         heard: impl Fn(Instant, &str) -> bool + Send + 'static,
@@ -39,7 +39,7 @@ impl Process {
         Ok(Self { child, stdin })
     }
 
-    /// Writes a line to it. A process that was killed does not read it.
+    /// Writes a line to the process's stdin. Has no effect on a killed process.
     pub fn send_line(&mut self, line: &str) {
         let _ = self.stdin.write_all(format!("{line}\n").as_bytes());
     }
@@ -50,9 +50,9 @@ impl Process {
         Ok(())
     }
 
-    /// As `kill -9`, and gone when this returns.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -66,7 +66,7 @@ impl Process {
         cpu_of(&self.child.id().to_string())
     }
 
-    /// Memory that is in RAM, in KiB.
+    /// Resident memory, in KiB.
     pub fn memory_kib(&self) -> u64 {
         memory_kib(self.child.id(), "VmRSS").unwrap_or_default()
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// The value that so many in a hundred do not exceed.
+/// Returns the value that `percent` percent of the values do not exceed.
 pub fn percentile(values: &[f64], percent: usize) -> f64 {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
@@ -14,13 +14,13 @@ pub fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-/// What is promised of our side.
+/// The goal for our side's result.
 pub struct Goal {
     pub text: &'static str,
     pub met: bool,
 }
 
-/// One measure of both sides: ours over serf's, pair by pair; the less the better.
+/// Prints a measurement as the ratio of ours to serf's, pair by pair. Lower is better.
 pub fn pairs(name: &str, pairs: &[(f64, f64)], sides: Value, goal: Option<Goal>) {
     let ratios: Vec<f64> = pairs.iter().map(|(ours, serf)| ours / serf).collect();
     let mut measure = json!({
@@ -37,7 +37,7 @@ pub fn pairs(name: &str, pairs: &[(f64, f64)], sides: Value, goal: Option<Goal>)
     finish(measure, goal);
 }
 
-/// A count of ours beside serf's.
+/// Prints our count and serf's.
 pub fn counts(name: &str, ours: usize, serf: usize, of: usize) {
     let measure = json!({ "name": name, "value": ours, "unit": "members", "of": of, "serf": serf });
     finish(measure, Some(Goal { text: "<= 0", met: ours == 0 }));

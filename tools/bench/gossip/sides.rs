@@ -16,7 +16,7 @@ use crate::{member, network, process::Process};
 
 const SERF_PORT: u16 = 7946;
 const SERF_RPC_PORT: u16 = 7373;
-/// Any key: what is measured is that both sides encrypt.
+/// An arbitrary key, so that serf encrypts its traffic as our side does.
 const SERF_KEY: &str = "c2NwLWJlbmNoLWdvc3NpcC1iZXNpZGUtc2VyZi0zMiE=";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,16 +36,16 @@ impl Which {
     }
 }
 
-/// What a member noticed.
+/// An observation that a member has printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
-    /// Facts of so many members, its own included.
+    /// The member has the facts of this many members, including itself.
     Knows(usize),
-    /// Gossip's own opinion of how many live, on our side: nothing is decided by it.
+    /// The number of live members according to our gossip. No decision depends on it.
     Lives(usize),
-    /// This one is there (serf says it of each).
+    /// This member has joined. serf reports each join.
     Joined(usize),
-    /// An update of this one; of itself: it is on its way.
+    /// This member's update has arrived or, if reported by that member itself, has been published.
     Updated(usize),
     Failed(usize),
     Back(usize),
@@ -63,7 +63,7 @@ pub struct Line {
 pub struct Side {
     pub which: Which,
     pub processes: Vec<Process>,
-    /// Those that were not killed.
+    /// The members that were not killed.
     pub alive: BTreeSet<usize>,
 }
 
@@ -92,7 +92,7 @@ impl Side {
         Ok(Self { which, processes, alive: (0..count).collect() })
     }
 
-    /// Changes what one member tells of itself.
+    /// Changes the fact or tag that member `origin` publishes.
     pub fn update(&mut self, origin: usize, value: usize) -> Result<()> {
         match self.which {
             Which::Ours => self.processes[origin].send_line(&format!("set {value}")),
@@ -108,7 +108,7 @@ impl Side {
         Ok(())
     }
 
-    /// What the log would bring to every node.
+    /// Sends a line to every member, in place of the Raft log.
     pub fn broadcast_line(&mut self, line: &str) {
         for at in &self.alive {
             self.processes[*at].send_line(line);
@@ -119,13 +119,13 @@ impl Side {
         self.alive.iter().map(|at| self.processes[*at].cpu()).sum()
     }
 
-    /// Of a member, the mean.
+    /// Mean resident memory of a member, in KiB.
     pub fn memory_kib(&self) -> u64 {
         let all: u64 = self.alive.iter().map(|at| self.processes[*at].memory_kib()).sum();
         all / self.alive.len().max(1) as u64
     }
 
-    /// A process that ended by itself is a failure of the run, not a death to be measured.
+    /// Fails the run if a process has exited by itself, which is not a failure to be measured.
     pub fn check(&mut self, dir: &Path) -> Result<()> {
         for at in &self.alive {
             if !self.processes[*at].is_running() {
@@ -173,7 +173,7 @@ fn from_ours(by: usize, line: &str) -> Option<Heard> {
     }
 }
 
-/// From an agent's log: `…[INFO] serf: EventMemberFailed: m17 127.2.0.18`.
+/// Parses a line of an agent's log, such as `…[INFO] serf: EventMemberFailed: m17 127.2.0.18`.
 fn from_serf(line: &str) -> Option<Heard> {
     let (_, event) = line.split_once("] serf: EventMember")?;
     let (event, rest) = event.split_once(": m")?;
@@ -186,7 +186,7 @@ fn from_serf(line: &str) -> Option<Heard> {
     }
 }
 
-/// A bench target has no tests of its own: a line that is misread would pass for a silence.
+/// Tests the parsers at run time, because a bench target has no tests, and a misread line would go unnoticed.
 pub fn check_parsers() {
     let serf = "    2026/11/24 11:55:40 [INFO] serf: EventMemberFailed: m17 127.2.0.18";
     assert_eq!(from_serf(serf), Some(Heard::Failed(17)));

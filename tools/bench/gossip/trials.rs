@@ -18,27 +18,27 @@ use crate::{
     sides::{Heard, Line, Side, Which},
 };
 
-/// All know all within this, or the run fails.
+/// Timeout for all members to discover each other.
 const COMPLETE_MAX: Duration = Duration::from_secs(300);
-/// Joining has its own traffic, on both sides: handshakes of ours, and probes of what the path takes.
+/// Delay before measuring, until the traffic of joining has ended: our handshakes, and path MTU probes.
 const SETTLE: Duration = Duration::from_secs(60);
 const WINDOW: Duration = Duration::from_secs(10);
-/// Between two trials.
+/// Pause between two trials.
 const PAUSE: Duration = Duration::from_secs(2);
 const SPREAD_MAX: Duration = Duration::from_secs(30);
-/// serf's suspicion takes 8 s at 100 members, and as long again when nobody confirms it.
+/// Timeout for detecting a failure. serf's suspicion takes 8 s at 100 members, and twice that without confirmations.
 const DETECTION_MAX: Duration = Duration::from_secs(60);
-/// The longest stall that is no death.
+/// The longest stall that must not be declared a failure.
 const STALL: Duration = Duration::from_secs(2);
 const STALLED_PERCENT: usize = 5;
 const LOSS_PERCENT: u8 = 10;
 const LOSS: Duration = Duration::from_secs(30);
-/// Suspicions of both sides have ended by then.
+/// Wait after a fault, by the end of which both sides have resolved their suspicions.
 const AFTER: Duration = Duration::from_secs(20);
-/// Neither stalled nor killed: the first leads.
+/// Number of first members that are never stalled or killed. They include the leader.
 const SPARED: usize = 5;
 
-/// A member was called dead that was not.
+/// A live member that was wrongly declared dead.
 struct FalseDeath {
     side: Which,
     member: usize,
@@ -51,9 +51,9 @@ struct Run<'a> {
     lines: Receiver<Line>,
     phase: &'static str,
     false_deaths: Vec<FalseDeath>,
-    /// Who each member knows of, until all know all.
+    /// For each side and member, the members that it has discovered.
     known: [Vec<BTreeSet<usize>>; 2],
-    /// How many each of our members thinks alive.
+    /// For each of our members, the number of members that it considers alive.
     lives: Vec<usize>,
 }
 
@@ -83,7 +83,7 @@ impl Run<'_> {
         &mut self.sides[which as usize]
     }
 
-    /// Takes lines in for so long, or until one of them is enough; whether it was.
+    /// Processes output lines until one satisfies `enough`, or `patience` passes. Returns whether one did.
     fn listen(&mut self, patience: Duration, mut enough: impl FnMut(&Line) -> bool) -> Result<bool> {
         let end = Instant::now() + patience;
         loop {
@@ -104,7 +104,7 @@ impl Run<'_> {
         Ok(false)
     }
 
-    /// Deaths of the living; and what the log would tell of them.
+    /// Records an observation, counts false deaths, and broadcasts our leader's verdicts as the log would.
     fn note(&mut self, line: &Line) {
         let Line { side, heard, by, .. } = *line;
         match heard {
@@ -126,7 +126,7 @@ impl Run<'_> {
         }
     }
 
-    /// Until every member knows every other.
+    /// Waits until every member knows every other.
     fn complete(&mut self) -> Result<()> {
         let begin = Instant::now();
         let missing = |run: &Self| {
@@ -203,7 +203,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// After how many milliseconds each other member knew.
+    /// Publishes an update, and returns the milliseconds until each other member received it.
     fn update(&mut self, which: Which, origin: usize, value: usize) -> Result<Vec<f64>> {
         self.listen(PAUSE, |_| false)?;
         let mut missing = self.side(which).alive.clone();
@@ -221,12 +221,12 @@ impl Run<'_> {
         let ms = |when: Instant| when.saturating_duration_since(begin).as_secs_f64() * 1e3;
         let mut taken: Vec<_> =
             told.iter().filter(|(by, _)| *by != origin).map(|(_, when)| ms(*when)).collect();
-        // Who never knew counts as the patience, so that it cannot be overlooked.
+        // Count the full timeout for a member that never received the update, so that it cannot be overlooked.
         taken.extend(missing.iter().map(|_| SPREAD_MAX.as_secs_f64() * 1e3));
         Ok(taken)
     }
 
-    /// Some members stand still for as long as nobody may call them dead.
+    /// Stalls some members for the longest time that must not be declared a failure.
     fn stalls(&mut self) -> Result<()> {
         self.phase = "stall";
         let count = self.sides[0].processes.len();
@@ -275,7 +275,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// After how many milliseconds it was called dead, by those who do so: our leader, each agent of serf.
+    /// Kills a member. Returns the milliseconds until our leader, or each serf agent, declared it dead.
     fn kill(&mut self, which: Which, victim: usize) -> Result<Vec<f64>> {
         self.listen(PAUSE, |_| false)?;
         let side = self.side(which);

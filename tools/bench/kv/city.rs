@@ -19,7 +19,7 @@ use scp_model::{KeypairId, Name, NodeId, ProjectId};
 use uuid::Uuid;
 
 pub const NODES: usize = 3;
-/// What is waited for takes seconds on an idle machine.
+/// Maximum number of polls in a wait, which takes seconds on an idle machine.
 const TRIES: usize = 600;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -41,7 +41,7 @@ pub struct LoopbackCity {
     pub project: ProjectId,
     /// One connection to each node.
     pub native: NativeCity,
-    /// To all of them, as `scpctl` has it.
+    /// An HTTPS client for all nodes, like that of `scpctl`.
     pub https: Client,
 }
 
@@ -106,7 +106,7 @@ impl LoopbackCity {
         &self.token
     }
 
-    /// A connection of its own to one of the nodes, and where keypairs are watched there.
+    /// Returns a separate HTTP client for one of the nodes, and the URL for watching keypairs there.
     pub fn http(&self, number: usize) -> Result<(reqwest::Client, String)> {
         let mut tls = (*scp_client::client::client_config(&self.authority)?).clone();
         tls.alpn_protocols = vec![b"h2".to_vec()];
@@ -115,7 +115,7 @@ impl LoopbackCity {
         Ok((client, format!("https://127.0.0.1:{port}/v1/events/watch?subject_kind=keypair")))
     }
 
-    /// A connection of its own to one of the nodes, for watching.
+    /// Opens a separate watch connection to one of the nodes.
     pub async fn watch(&self, number: usize) -> Result<WatchClient> {
         let address = self.mesh_addresses[number % NODES];
         let stream = scp_mesh::client::connect(address, &self.authority).await?;
@@ -130,7 +130,7 @@ impl LoopbackCity {
         self.nodes.iter().map(|node| node.process.cpu()).sum()
     }
 
-    /// Kills the node that leads; which.
+    /// Kills the leader, and returns its index.
     pub async fn kill_leader(&mut self) -> Result<usize> {
         for _ in 0..TRIES {
             for node in &self.nodes {
@@ -146,7 +146,7 @@ impl LoopbackCity {
         bail!("no node of the city leads")
     }
 
-    /// Starts it again, and waits until it is served from.
+    /// Restarts a node, and waits until it serves requests.
     pub async fn restart(&mut self, at: usize) -> Result<()> {
         let mut command = Command::new(&self.scpd);
         let node = &mut self.nodes[at];
@@ -161,7 +161,7 @@ impl LoopbackCity {
         bail!("a node that was started again is not there\n{}", self.nodes[at].process.log_end())
     }
 
-    /// A keypair whose public half has 256 bytes.
+    /// Builds a keypair whose public key has 256 bytes.
     pub fn keypair(&self, name: String) -> Result<NewKeypair> {
         let name: Name = name.parse().context("a name of letters and digits")?;
         let id = KeypairId(Uuid::now_v7());
@@ -169,7 +169,7 @@ impl LoopbackCity {
     }
 }
 
-/// What is written on both sides: a key of OpenSSH with a comment, 256 bytes in all, no two the same.
+/// Builds the value that both sides write: a unique OpenSSH key with a comment, 256 bytes in all.
 pub fn value(id: Uuid) -> String {
     const BYTES: usize = 256;
     let mut blob = b"\x00\x00\x00\x0bssh-ed25519\x00\x00\x00\x20".to_vec();
@@ -211,7 +211,7 @@ impl Node {
     }
 }
 
-/// Makes a city of the nodes; its authority and its administrator's name.
+/// Founds a city on the nodes. Returns its CA certificate and its administrator's name.
 async fn found(nodes: &mut [Node], password: &str) -> Result<(String, String)> {
     let order = LocalInit {
         city: "bench".into(),

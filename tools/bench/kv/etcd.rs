@@ -71,7 +71,7 @@ struct MemberHeader {
     member_id: u64,
 }
 
-/// Of its oneof, the one kind that is sent.
+/// etcd's watch request, with the only variant of its `oneof` that is sent.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WatchRequest {
     #[prost(message, optional, tag = "1")]
@@ -92,7 +92,7 @@ pub struct WatchResponse {
     pub created: bool,
     #[prost(bool, tag = "4")]
     pub canceled: bool,
-    /// Not looked into.
+    /// The events, which are not decoded.
     #[prost(bytes = "vec", repeated, tag = "11")]
     pub events: Vec<Vec<u8>>,
 }
@@ -120,13 +120,13 @@ impl Client {
         Ok(())
     }
 
-    /// Linearizable, as etcd's reads are unless told otherwise.
+    /// Reads a key. The read is linearizable, which is etcd's default.
     pub async fn get(&self, key: Vec<u8>) -> Result<Vec<u8>> {
         let answer: RangeResponse = self.call("/etcdserverpb.KV/Range", RangeRequest { key }).await?;
         Ok(answer.kvs.into_iter().next().context("the key is not there")?.value)
     }
 
-    /// So many watches of the keys with a prefix, on one stream.
+    /// Opens `count` watches of the keys with this prefix, on one stream.
     pub async fn watch(&self, prefix: &[u8], count: usize) -> Result<Streaming<WatchResponse>> {
         let mut range_end = prefix.to_vec();
         *range_end.last_mut().context("a prefix is not empty")? += 1;
@@ -184,7 +184,7 @@ impl Etcd {
         Process::spawn(&mut command, &self.dir.join(format!("m{at}.log")))
     }
 
-    /// Until each member writes.
+    /// Waits until every member accepts a write.
     pub async fn wait(&self) -> Result<()> {
         for (at, client) in self.clients.iter().enumerate() {
             let mut tries = 0;
@@ -203,7 +203,7 @@ impl Etcd {
         self.members.iter().map(Process::pid).collect()
     }
 
-    /// Kills the member that leads; which.
+    /// Kills the leader, and returns its index.
     pub async fn kill_leader(&mut self) -> Result<usize> {
         for at in 0..MEMBERS {
             let status: StatusResponse =
@@ -251,7 +251,7 @@ fn arguments(dir: &Path, at: usize, ports: &[u16], cluster: &str) -> Vec<String>
     words
 }
 
-/// An authority, and one certificate for members and clients alike.
+/// Generates a CA, and one certificate for both members and clients.
 fn certificates(dir: &Path) -> Result<(String, Identity)> {
     let mut params = CertificateParams::new(Vec::<String>::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,4 +1,4 @@
-//! Closed loops: so many clients, each with one request in progress, for a while.
+//! Closed-loop load: a fixed number of clients, each with one request in flight, for a fixed time.
 
 use std::{future::Future, time::Duration};
 
@@ -6,13 +6,13 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::Instant};
 
-/// One stretch of load on one side.
+/// The results of one period of load on one side.
 #[derive(Debug, Clone, Copy)]
 pub struct Run {
     pub per_second: f64,
-    /// CPU time of an operation, of all processes of the side.
+    /// CPU time per operation, summed over the side's server processes.
     pub server_cpu_us: f64,
-    /// The same of this process, which is the clients.
+    /// CPU time per operation of this process, which runs the clients.
     pub client_cpu_us: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -77,7 +77,7 @@ fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-/// Pairs (etcd, ours), told as a measure: the median of the pairs' ratios, and all that is behind it.
+/// Prints a measurement from (etcd, ours) pairs: the median of their ratios, and the underlying figures.
 pub fn report(name: &str, regime: &str, pairs: &[(Run, Run)], goal: Option<f64>) {
     let mut ratios: Vec<f64> = pairs.iter().map(|(etcd, ours)| ours.per_second / etcd.per_second).collect();
     ratios.sort_by(f64::total_cmp);

@@ -47,33 +47,33 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use watch::Way;
 
-/// Both sides' clients run on it.
+/// The allocator for the clients of both sides.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// Long enough for thousands of group commits.
+/// Duration of one run, long enough for thousands of group commits.
 const WINDOW: Duration = Duration::from_millis(1_000);
-/// Between two stretches: what one side still has to do is not charged to the other.
+/// Pause between two runs, so that one side's remaining work is not charged to the other.
 const SETTLE: Duration = Duration::from_millis(200);
 const CLIENTS: [usize; 5] = [1, 16, 64, 256, 1_000];
 const OTHERS: [&str; 6] =
     ["reads_1000", "http_writes_1000", "watch_5000", "watch_http_5000", "syncs", "failover"];
-/// Up to so many clients a processor may fall asleep between two requests.
+/// With at most this many clients, a processor may go to sleep between two requests.
 const SLEEPY_CLIENTS_MAX: usize = 64;
-/// Under whose load syncs are counted.
+/// Number of clients while syncs are counted.
 const SYNCED_CLIENTS: usize = 64;
-/// Keys that reads choose from.
+/// Number of keys that reads choose from.
 const READ_KEYS: usize = 1_000;
 const READS_PER_SECOND: f64 = 150_000.0;
 const FAILOVER_MS: f64 = 500.0;
-/// An operator's patience, not a measure.
+/// Timeout for a failover. It is not a performance goal.
 const FAILOVER_MAX: Duration = Duration::from_secs(30);
 
 struct Plan {
     pairs: usize,
     regimes: Vec<(&'static str, PathBuf)>,
     kills: usize,
-    /// Measures asked for; none: all.
+    /// The selected measurements; `None` means all.
     only: Option<String>,
     scpd: PathBuf,
 }
@@ -113,7 +113,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Both sides, up and warm.
+/// The etcd cluster and the city, both running and warmed up.
 struct Both {
     etcd: Etcd,
     city: Arc<LoopbackCity>,
@@ -126,7 +126,7 @@ async fn regime_of(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
         if !plan.wants(&name) {
             continue;
         }
-        // All of them together would be more than the million of keypairs that a city keeps.
+        // Use new clusters for each measurement. Together, the writes would exceed a city's limit of a million keypairs.
         let dir = tempfile::Builder::new().prefix(&name).tempdir_in(dir)?;
         let both = Both::start(&plan.scpd, dir.path()).await?;
         let _awake = if clients <= SLEEPY_CLIENTS_MAX { Some(spinner()?) } else { None };
@@ -140,7 +140,7 @@ async fn regime_of(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
     others(plan, regime, dir).await
 }
 
-/// What is measured beside writes over the native lane.
+/// Runs all measurements other than writes over the binary API.
 async fn others(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
     if !OTHERS.iter().any(|name| plan.wants(name)) {
         return Ok(());
@@ -328,8 +328,8 @@ fn print_goal(name: &str, regime: &str, value: f64, sign: &str, goal: f64, unit:
     );
 }
 
-/// Both sides under 64 clients, watched: strace slows them down, so this is not in any ratio. A write is answered when
-/// two of three members have synced it, and a sync covers no more writes than are in progress.
+/// Counts both sides' syncs under 64 clients. strace slows them down, so this run enters no ratio. A write is
+/// acknowledged when two of three members have synced it, and a sync covers at most the writes in flight.
 async fn count_syncs(regime: &str, both: &Both, dir: &Path) -> Result<()> {
     for ours in [false, true] {
         let pids = if ours { both.city.pids() } else { both.etcd.pids() };
@@ -394,7 +394,7 @@ async fn failovers(count: usize, both: &mut Both) -> Result<()> {
             .await?,
         );
         city.restart(killed).await?;
-        // The next death shall meet a city that is whole.
+        // Let the cluster recover fully before the next kill.
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     for (name, values) in [("failover_etcd", &mut theirs), ("failover", &mut ours)] {
@@ -410,7 +410,7 @@ async fn failovers(count: usize, both: &mut Both) -> Result<()> {
     Ok(())
 }
 
-/// Milliseconds until one of the writes that are begun every 10 ms from now on is acknowledged.
+/// Starts a write every 10 ms, and returns the milliseconds until one is acknowledged.
 async fn until_written<F, Fut>(write: F) -> Result<f64>
 where
     F: Fn() -> Fut,

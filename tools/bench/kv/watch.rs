@@ -32,27 +32,27 @@ use crate::{
     load::Run,
 };
 
-/// As promised.
+/// Number of watchers, as stated in the performance goal.
 pub const WATCHERS: usize = 5_000;
 pub const PER_SECOND: f64 = 500_000.0;
-/// Changes of one stretch: a million deliveries.
+/// Number of changes in one run, which gives a million deliveries.
 const CHANGES: usize = 200;
-/// Writers, so that there is always something to tell.
+/// Number of writers, enough that there is always an event to deliver.
 const WRITERS: usize = 32;
 /// Watchers that share a connection; a node takes 128 requests on one.
 const SHARING: usize = 100;
 const OPEN_MAX: Duration = Duration::from_secs(60);
-/// An operator's patience, not a measure.
+/// Timeout for all deliveries. It is not a performance goal.
 const TOLD_MAX: Duration = Duration::from_secs(120);
-/// Under what etcd's watchers look.
+/// The key prefix that etcd's watchers watch.
 const PREFIX: &[u8] = b"watched/";
 
-/// Watchers that are there, and hear when each of them was told everything.
+/// Established watchers. Each signals when it has received all changes.
 struct Watchers {
     tasks: JoinSet<Result<()>>,
 }
 
-/// By which way ours are told.
+/// The API over which our watchers receive events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Native,
@@ -60,7 +60,7 @@ pub enum Way {
 }
 
 impl Both {
-    /// Deliveries a second, on our side.
+    /// Measures our side's deliveries per second.
     pub async fn measure_watches(&self, way: Way) -> Result<Run> {
         let watchers = match way {
             Way::Native => Watchers::native(&self.city).await?,
@@ -91,7 +91,7 @@ impl Both {
     }
 }
 
-/// From the first write until the last watcher was told of the last one.
+/// Measures from the first write until the last watcher has received the last change.
 async fn measure<F, Fut>(mut watchers: Watchers, server_cpu: impl Fn() -> Duration, write: F) -> Result<Run>
 where
     F: Fn() -> Fut + Clone + Send + 'static,
@@ -130,7 +130,7 @@ where
         per_second: count / elapsed.as_secs_f64(),
         server_cpu_us: us(server, server_cpu()),
         client_cpu_us: us(own, scp_bench::process::cpu_of("self")),
-        // Of what: each delivery has a change of its own.
+        // Latency is not measured for deliveries.
         p50_ms: f64::NAN,
         p99_ms: f64::NAN,
     })
@@ -228,7 +228,7 @@ async fn all_ready(mut ready: mpsc::Receiver<()>) -> Result<()> {
     timeout(OPEN_MAX, all).await.context("some watchers are not there")?
 }
 
-/// One watcher: until it has been told every change.
+/// Runs one watcher until it has received every change.
 async fn count_events(mut subscription: Subscription) -> Result<()> {
     let mut sequence = subscription.position();
     for _ in 0..CHANGES {
@@ -239,13 +239,13 @@ async fn count_events(mut subscription: Subscription) -> Result<()> {
     Ok(())
 }
 
-/// The same over HTTP.
+/// Runs one HTTP watcher until it has received every change.
 async fn count_frames(mut response: reqwest::Response, opened: mpsc::Sender<()>) -> Result<()> {
     let event = format!("event: {SSE_EVENT}\n");
     let (mut rest, mut events, mut is_ready) = (Vec::new(), 0, false);
     while events < CHANGES {
         let chunk = response.chunk().await?.context("a node ended a watch")?;
-        // The first frame says that the watch is there.
+        // The first frame confirms that the watch is established.
         if !std::mem::replace(&mut is_ready, true) {
             opened.send(()).await?;
         }

@@ -16,7 +16,7 @@ use scp_state::State;
 use uuid::Uuid;
 
 const ELECTION_MAX: Duration = Duration::from_secs(60);
-/// Proposals of one group: below what a node has in progress at most.
+/// Maximum proposals in one batch, below a node's limit of proposals in flight.
 pub const GROUP_MAX: usize = 1_024;
 
 pub struct Writer {
@@ -45,7 +45,7 @@ impl Writer {
         self.published.state()
     }
 
-    /// In this order, in one group; each is to have its effect.
+    /// Commits the commands in order, as one batch. Fails if any is rejected.
     pub async fn write(&self, commands: Vec<(Actor, Command)>) -> Result<()> {
         ensure!(commands.len() <= GROUP_MAX, "one group");
         let level = self.state().level;
@@ -68,7 +68,7 @@ impl Writer {
     }
 }
 
-/// A node alone has no peers.
+/// The transport of a single node, which has no peers.
 struct Nobody;
 
 #[async_trait]

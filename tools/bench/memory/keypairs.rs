@@ -30,7 +30,7 @@ pub async fn fill(writer: &Writer, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// A line of OpenSSH, as long as real ones. No key belongs to it.
+/// Generates a fake OpenSSH public key of realistic length.
 fn public_half() -> String {
     let (one, two) = (Uuid::new_v4(), Uuid::new_v4());
     let random = [one.as_bytes().as_slice(), two.as_bytes()].concat();

@@ -42,7 +42,7 @@ const DISK: (&str, &str) = ("disk", "/var/tmp");
 const TMPFS: (&str, &str) = ("tmpfs", "/dev/shm");
 const RSS_MIB_MAX: f64 = 300.0;
 const READY_S_MAX: f64 = 3.0;
-/// Each peer becomes a learner, one membership change after the other, half a second apart.
+/// Settling time per peer. Peers become learners one at a time, half a second apart.
 const SETTLE_PER_NODE: Duration = Duration::from_millis(650);
 const WATCH: Duration = Duration::from_secs(60);
 
@@ -139,7 +139,7 @@ async fn restart(scpd: &Path, dir: &Path, regime: &str, objects: usize, times: u
     for (name, in_order) in [("restart_after_kill", false), ("restart_after_stop", true)] {
         let mut taken = Vec::new();
         for _ in 0..times {
-            // What begins each time is a node that runs.
+            // Each measurement begins by stopping or killing a running node.
             node.start()?;
             node.ready().await?;
             if in_order {

@@ -42,7 +42,7 @@ struct Peer {
 }
 
 impl Peers {
-    /// Starts so many, each with a key and a certificate of the city, and admits them.
+    /// Starts `count` peers, each with a key and a certificate of the city, and admits them.
     pub async fn start(data_dir: &Path, writer: &Writer, count: usize) -> Result<Self> {
         let directory = IdentityDirectory::open(data_dir.join("identity"))?;
         let city_key = directory.load_city_key()?.context("the founder has the city key")?;
@@ -72,7 +72,7 @@ impl Peers {
         Ok(Self { peers, city, leader, state, keep: Vec::new(), watching: Vec::new(), gossips: Vec::new() })
     }
 
-    /// From now on they say that they live, and gossip.
+    /// Starts the peers' heartbeats and gossip.
     pub fn live(&mut self) {
         let roster = Arc::new(Roster {
             members: self.state.nodes.keys().map(|node| (*node, true)).collect(),
@@ -92,7 +92,7 @@ impl Peers {
             peer.probe_service.open(Observer::start(transport.clone(), watchlist));
             let config = GossipConfig { city: self.city, incarnation: SystemClock.now().0 };
             let gossip = Gossip::start(config, transport, roster);
-            // A fact that is too long would be ours to fix, and this one is not.
+            // Ignore the result: it is an error only for a fact that is too long, and this one is short.
             let _ = gossip.set_fact("software", scp_node::server::SOFTWARE);
             self.keep.push(rostering);
             self.watching.push(watching);
@@ -100,7 +100,7 @@ impl Peers {
         }
     }
 
-    /// How many are connected to the leader.
+    /// Number of peers that are connected to the leader.
     pub fn connected(&self) -> usize {
         self.peers.iter().filter(|peer| peer.mesh.connected().contains(&self.leader)).count()
     }

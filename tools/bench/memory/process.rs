@@ -20,11 +20,11 @@ use tokio::{
     net::UnixStream,
 };
 
-/// A look every so often: what is measured is seconds.
+/// Poll interval, negligible against measured times of seconds.
 const PAUSE: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Killed when it is dropped.
+/// An `scpd` process, which is killed on drop.
 pub struct Scpd {
     program: PathBuf,
     dir: PathBuf,
@@ -32,7 +32,7 @@ pub struct Scpd {
     child: Option<Process>,
 }
 
-/// MiB of a process in RAM.
+/// A process's resident memory, in MiB.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Memory {
     pub rss: f64,
@@ -41,7 +41,7 @@ pub struct Memory {
 }
 
 impl Scpd {
-    /// Starts it and makes a city of it alone.
+    /// Starts `scpd`, and founds a city of one node.
     pub async fn found(program: &Path, dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir)?;
         let ports = free_ports(2)?;
@@ -69,7 +69,7 @@ impl Scpd {
     }
 
     pub fn start(&mut self) -> Result<()> {
-        // Of the life before this one: who finds it would think that this one listens.
+        // Remove the previous process's socket, which would suggest that the new one is listening.
         match fs::remove_file(self.dir.join("socket")) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             Ok(()) | Err(_) => {}
@@ -84,12 +84,12 @@ impl Scpd {
         Ok(self.child.as_ref().context("scpd runs")?.pid())
     }
 
-    /// In order, and gone when this returns.
+    /// Stops the process gracefully, and waits for it to exit.
     pub fn stop(&mut self) -> Result<()> {
         self.child.take().context("scpd runs")?.end(Signal::TERM)
     }
 
-    /// As `kill -9`, and gone when this returns.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill();
@@ -118,12 +118,12 @@ impl Scpd {
         self.child.as_ref().map(Process::log_end).unwrap_or_default()
     }
 
-    /// Until `/healthz` is answered.
+    /// Waits until `/healthz` responds.
     pub async fn healthy(&mut self) -> Result<()> {
         self.until(async |node| healthz(&node.dir.join("socket")).await.ok().filter(|ok| *ok).map(drop)).await
     }
 
-    /// Until a linearizable read is answered.
+    /// Waits until a linearizable read succeeds.
     pub async fn ready(&mut self) -> Result<()> {
         let read = async |node: &Self| {
             let client = node.client().ok()?.with_consistency(Consistency::Linearizable);
@@ -132,7 +132,7 @@ impl Scpd {
         self.until(read).await
     }
 
-    /// What the city says of its nodes and VMs, and how often it took a node for down.
+    /// Summarises the city's nodes and VMs, and how often a node was marked down.
     pub async fn status_summary(&self) -> Result<serde_json::Value> {
         let client = self.client()?;
         let status = client.status().await?;
@@ -143,7 +143,7 @@ impl Scpd {
         Ok(serde_json::json!({ "nodes_up": status.nodes_up, "vms": status.vms, "node_downs": downs }))
     }
 
-    /// CPU time of this life.
+    /// CPU time since the last start.
     pub fn cpu(&self) -> Duration {
         self.child.as_ref().map(Process::cpu).unwrap_or_default()
     }

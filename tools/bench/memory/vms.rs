@@ -20,7 +20,7 @@ use crate::{
 
 const SIZES: [(u64, u64, u64); 3] = [(1, 512, 5_120), (1, 1_024, 10_240), (2, 2_048, 20_480)];
 const MUCH: u64 = 1 << 40;
-/// A placement and what the scheduler asks for beside it.
+/// Maximum number of scheduler rounds for placing all VMs.
 const ROUNDS_MAX: usize = 1_000;
 
 pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
@@ -82,7 +82,7 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
     place(writer).await
 }
 
-/// Rounds of the scheduler until nothing waits. Nodes fetch at once what they are to fetch.
+/// Runs scheduler rounds until no VM is pending. Image fetches complete immediately.
 async fn place(writer: &Writer) -> Result<()> {
     let leader_since = SystemClock.now();
     for _ in 0..ROUNDS_MAX {

@@ -20,7 +20,7 @@ const ZONES: u64 = 8;
 const PROJECTS: u64 = 200;
 const IMAGES: u64 = 8;
 
-/// Of a hundred VMs so many have this size: vCPUs, memory, disk.
+/// The VM sizes, each with its percentage of all VMs.
 const FLAVORS: [(u64, Resources); 5] = [
     (50, Resources { vcpus: 1, memory_mib: 512, disk_mib: 5_120 }),
     (25, Resources { vcpus: 1, memory_mib: 1_024, disk_mib: 10_240 }),
@@ -28,23 +28,23 @@ const FLAVORS: [(u64, Resources); 5] = [
     (8, Resources { vcpus: 2, memory_mib: 4_096, disk_mib: 20_480 }),
     (2, Resources { vcpus: 8, memory_mib: 16_384, disk_mib: 40_960 }),
 ];
-/// Of a hundred VMs so many may be in one zone only, and so many in an anti-affinity group.
+/// Percentages of the VMs that are bound to a zone, and that are in an anti-affinity group.
 const ZONED: u64 = 10;
 const GROUPED: u64 = 10;
-/// VMs of one group.
+/// Number of VMs in an anti-affinity group.
 const GROUP_SIZE: u64 = 5;
 
 pub struct Fleet {
     pub state: State,
     pub now: Timestamp,
-    /// Who leads and holds every image at first.
+    /// The leader, which initially holds every image.
     pub leader: NodeId,
     proposals: u64,
     vms: u64,
 }
 
-/// Scrambles a counter: ids in the order of their making would find every table's leaf in the cache,
-/// and real ids are random. A bijection, so nothing is made twice.
+/// Scrambles a counter into an id. Real ids are random, and sequential ones would always find their table's
+/// leaf in the CPU cache. The function is a bijection, so ids are unique.
 fn scrambled(number: u64) -> u64 {
     let mixed = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -71,7 +71,7 @@ fn profile(number: u64) -> NodeProfile {
         api_address: "127.0.0.1:2".parse().expect("an address"),
         software: "0.1.0".into(),
         protocol: 1,
-        // Promised fourfold, by default.
+        // By default, vCPUs are overcommitted fourfold.
         capacity: Resources { vcpus: 128, memory_mib, disk_mib: 8 << 20 },
         reserved: Resources::default(),
         compute: Compute::Kvm,
@@ -98,7 +98,7 @@ impl Fleet {
         city
     }
 
-    /// Applies a command; it is our mistake if it is rejected.
+    /// Applies a command, and panics if it is rejected.
     pub fn must(&mut self, actor: Actor, command: Command) {
         self.proposals += 1;
         let request = RequestId::from_u128(id(2, self.proposals));
@@ -108,7 +108,7 @@ impl Fleet {
         }
     }
 
-    /// As the leader.
+    /// Applies a command as the leader.
     pub fn lead(&mut self, command: Command) {
         self.must(Actor::Leader(self.leader), command);
     }
@@ -139,7 +139,7 @@ impl Fleet {
 
     fn join(&mut self, number: u64) {
         let admission = admission(number);
-        // A token lives for a minute here, so that those not expired stay below their bound.
+        // Advance the time, so that the one-minute join tokens expire and stay below their limit.
         self.now = self.now.plus_ms(1_000);
         let (id, expires_at) = (admission.token, self.now.plus_ms(60_000));
         let token = CreateJoinToken { id, secret_digest: Digest::default(), expires_at };
@@ -177,7 +177,7 @@ impl Fleet {
         self.must(Actor::Node(self.leader), Command::CreateImage(Box::new(create)));
     }
 
-    /// The next VM of the mix.
+    /// Creates the next VM of the workload mix.
     pub fn create(&mut self) {
         let number = self.vms;
         self.vms += 1;
@@ -191,8 +191,8 @@ impl Fleet {
         let flavor = flavor.expect("the shares are a hundred together");
         let zone = (draw >> 8) % ZONES;
         let kind = (draw >> 16) % 100;
-        // Members of a group come one after the other, as they are asked for in practice, so a group is
-        // of the run of VMs in which the first is drawn.
+        // A group's VMs are created consecutively, as in practice, so group membership is decided once for
+        // each run of VMs.
         let run = number / GROUP_SIZE;
         let in_group = scrambled(run ^ 0x5eed << 40) % 100 < GROUPED;
         let mac = (number.wrapping_mul(0x9e_3779_b97f) & 0xff_ffff_ffff).to_be_bytes();

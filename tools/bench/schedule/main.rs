@@ -34,19 +34,19 @@ use scp_model::{
 use scp_scheduler::{COMMANDS_MAX, Suspicion, View, plan};
 use scp_state::invariants;
 
-/// The node's.
+/// The same allocator as in `scpd`.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// VMs that are asked for between two rounds: what one round places.
+/// Number of VMs created between two rounds, all of which one round can place.
 const BATCH: u64 = COMMANDS_MAX as u64 / 4 * 3;
 const NODES: u64 = 6_100;
 const VMS: u64 = 2_000_000;
 /// One round in this many is compared with the exhaustive choice.
 const CHECK_EVERY: usize = 250;
-/// Rounds with one VM that are timed.
+/// Number of timed rounds with a single pending VM.
 const LONE_ROUNDS: usize = 500;
-/// VMs of the city that loses nodes; a fifth is on them.
+/// Number of VMs in the node loss scenario. A fifth of them are on the lost nodes.
 const LOSS_VMS: u64 = 10_000;
 
 fn main() {
@@ -62,7 +62,7 @@ fn number(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// What the parts of a run took.
+/// Time spent in each phase of a run.
 #[derive(Default)]
 struct Times {
     create: Duration,
@@ -94,7 +94,7 @@ fn view(city: &Fleet, suspicions: Vec<Suspicion>) -> View {
     }
 }
 
-/// One round. The number of bindings in it, and the time that planning took.
+/// Runs one scheduler round. Returns the number of bindings, and the planning time.
 fn round(city: &mut Fleet, view: &View, times: &mut Times) -> (u64, Duration) {
     let mut planning = Duration::ZERO;
     let commands = timed(&mut planning, || plan(&city.state, view));
@@ -103,7 +103,7 @@ fn round(city: &mut Fleet, view: &View, times: &mut Times) -> (u64, Duration) {
     (bound, planning)
 }
 
-/// Nodes fetch at once what they are to fetch.
+/// Applies the scheduler's commands. Image fetches complete immediately.
 fn apply(city: &mut Fleet, commands: Vec<Command>) -> u64 {
     let mut bound = 0;
     for command in commands {
@@ -175,7 +175,7 @@ fn report_times(times: &Times, placed: u64) {
     }
 }
 
-/// The first choice of the coming round, against looking at every node.
+/// Whether the next round's first placement matches an exhaustive search of all nodes.
 fn first_is_best(city: &Fleet) -> bool {
     let first = plan(&city.state, &view(city, Vec::new())).into_iter().find_map(|command| match command {
         Command::BindVm(bind) => Some(bind),
@@ -186,7 +186,7 @@ fn first_is_best(city: &Fleet) -> bool {
     vm.is_some_and(|vm| oracle::best(&city.state, vm) == Some(bind.node))
 }
 
-/// Constraints, invariants, and that whatever waits fits nowhere.
+/// Checks the constraints and invariants, and that no pending VM fits on any node.
 fn check(city: &Fleet) {
     let state = &city.state;
     let unjust = state.pending_vms().filter(|vm| oracle::best(state, vm).is_some()).count();
@@ -199,7 +199,7 @@ fn check(city: &Fleet) {
     }
 }
 
-/// Rounds in which one VM more waits, in the full city.
+/// Times rounds with a single pending VM, in the full city.
 fn lone_rounds(mut city: Fleet) {
     let (mut times, cpu_before) = (Vec::new(), cpu());
     for _ in 0..LONE_ROUNDS {
@@ -210,7 +210,7 @@ fn lone_rounds(mut city: Fleet) {
         times.push(planning.as_secs_f64() * 1e3);
     }
     let used = (cpu() - cpu_before).as_secs_f64() * 1e3 / LONE_ROUNDS as f64;
-    // With what it takes to create and bind it.
+    // This CPU time includes creating and binding the VM.
     print("lone_decision_cpu_mean", used, "ms");
     print_goal("lone_decision_p99", percentile(&mut times, 99), Goal::AtMost(1.0), "ms");
     print("lone_decision_p50", percentile(&mut times, 50), "ms");

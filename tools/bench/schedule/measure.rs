@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::json;
 
-/// Runs it; how long it took on the wall, added to `total`.
+/// Calls `run`, and adds its wall-clock time to `total`.
 #[allow(clippy::disallowed_methods)] // What is measured here is real time.
 pub fn timed<T>(total: &mut Duration, run: impl FnOnce() -> T) -> T {
     let begin = Instant::now();
@@ -16,7 +16,7 @@ pub fn timed<T>(total: &mut Duration, run: impl FnOnce() -> T) -> T {
     done
 }
 
-/// CPU time of this thread so far; there is only one.
+/// CPU time so far of this thread, which is the benchmark's only one.
 pub fn cpu() -> Duration {
     let text = fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let nanos = text.split(' ').next().and_then(|nanos| nanos.parse().ok());
@@ -31,14 +31,14 @@ pub fn memory_mib_max() -> u64 {
     kib.unwrap_or_default() / 1024
 }
 
-/// The value that so many in a hundred do not exceed.
+/// Returns the value that `percent` percent of the values do not exceed.
 pub fn percentile(values: &mut [f64], percent: usize) -> f64 {
     values.sort_by(f64::total_cmp);
     let at = (values.len() * percent).div_ceil(100).clamp(1, values.len().max(1)) - 1;
     values.get(at).copied().unwrap_or(f64::NAN)
 }
 
-/// One measure, and what it is to be, if that was promised.
+/// Prints one measurement as a JSON line.
 pub fn print(name: &str, value: f64, unit: &str) {
     println!("{}", json!({ "name": name, "value": value, "unit": unit }));
 }

@@ -8,7 +8,7 @@ use std::{
 use scp_model::{NodeId, Resources, image::ReplicaStatus, node::Node, vm::Vm};
 use scp_state::State;
 
-/// Constraints that a placement violates, over all VMs.
+/// Counts the violated placement constraints of all VMs.
 pub fn violations(state: &State) -> u64 {
     let mut taken: BTreeMap<NodeId, Resources> = BTreeMap::new();
     let mut groups = BTreeSet::new();
@@ -35,7 +35,7 @@ fn takes_vms(node: &Node) -> bool {
     node.is_up() && node.schedulable && !node.draining && node.profile.compute.runs_vms()
 }
 
-/// The policy in words (control/scheduler/src/rank.rs), by looking at every node.
+/// Finds the best node by applying the policy of control/scheduler/src/rank.rs to every node.
 pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
     let group = vm.spec.anti_affinity.as_ref();
     let mates = group.into_iter().flat_map(|group| state.group(vm.spec.project, group));
@@ -58,7 +58,7 @@ pub fn best(state: &State, vm: &Vm) -> Option<NodeId> {
     best.map(|node| node.id)
 }
 
-/// Of the memory that nodes which take VMs offer, the share that is promised, in percent.
+/// Allocated memory, as a percentage of the memory of the nodes that accept VMs.
 pub fn fullness(state: &State) -> f64 {
     let offered: u64 =
         state.nodes.values().filter(|node| takes_vms(node)).map(|node| state.offered(node).memory_mib).sum();

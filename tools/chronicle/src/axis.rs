@@ -2,14 +2,14 @@
 
 use crate::record::Micros;
 
-/// Narrower is hard to read, wider nobody scrolls through.
+/// Bounds of the chart's width. A narrower chart is hard to read, and a wider one needs too much scrolling.
 const WIDTH_MIN: u64 = 1_340;
 const WIDTH_MAX: u64 = 6_400;
 const PIXELS_PER_S: u64 = 16;
-/// Between two lines of the grid.
+/// Minimum distance between two grid lines, in pixels.
 const GAP_MIN: f64 = 90.0;
 
-/// Where a moment lies.
+/// Maps a time to a horizontal position.
 #[derive(Debug, Clone, Copy)]
 pub struct Scale {
     end: Micros,
@@ -30,12 +30,12 @@ impl Scale {
         at.min(self.end) as f64 * self.width as f64 / self.end as f64
     }
 
-    /// The pixel that a moment falls into, in units of so many.
+    /// Returns the index of the bucket that contains `at`, for buckets that are `pixels` wide.
     pub fn bucket(self, at: Micros, pixels: u64) -> u64 {
         self.x(at) as u64 / pixels
     }
 
-    /// Lines of the grid, with what is written at them.
+    /// Returns the position and label of each grid line.
     pub fn grid(self) -> Vec<(f64, String)> {
         let per_second = self.x(1_000_000).max(f64::MIN_POSITIVE);
         let steps = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 7200, 86400];
@@ -49,7 +49,7 @@ impl Scale {
     }
 }
 
-/// A length or place, short: a tenth of a pixel is enough.
+/// Formats a length or position to a tenth of a pixel.
 pub fn px(value: f64) -> String {
     let tenths = (value * 10.0).round() as i64;
     match tenths % 10 {

@@ -24,7 +24,7 @@ use crate::{
     spans::{FaultSpan, RoleSpan, Span, Spans, Tenancy},
 };
 
-/// Phases above, seconds below.
+/// Height of the axis, which shows phases above and seconds below.
 const AXIS: u64 = 34;
 const SECONDS: u64 = 20;
 const BAR: u64 = 16;
@@ -33,9 +33,9 @@ const INDEX: u64 = 22;
 const VM: u64 = 13;
 const CLIENT: u64 = 14;
 const GAP: u64 = 5;
-/// Requests that begin within so many pixels are one tick.
+/// Requests that start within this many pixels are drawn as one tick.
 const TICK: u64 = 3;
-/// Narrower bars carry no text; a letter of the small font is about so wide.
+/// Approximate width of a letter in the small font. Bars too narrow for their text get none.
 const LETTER: f64 = 6.2;
 
 /// The chart and the labels beside it.
@@ -44,11 +44,11 @@ pub struct Chart {
     pub marks: Markup,
     pub width: u64,
     pub height: u64,
-    /// Marks that did not fit.
+    /// Number of marks omitted because of the limit.
     pub left_out: usize,
 }
 
-/// A row: what it is called, and how it is drawn.
+/// A row of the chart, with its label and its markup.
 struct Band {
     title: String,
     about: String,
@@ -132,7 +132,7 @@ impl<'a> Draw<'a> {
 
     fn extent(&self, span: Span) -> (f64, f64) {
         let x = self.scale.x(span.from);
-        // What is shorter than a pixel is seen all the same.
+        // Enforce a minimum width, so that spans shorter than a pixel stay visible.
         (x, (self.scale.x(span.to) - x).max(1.5))
     }
 
@@ -164,7 +164,7 @@ impl<'a> Draw<'a> {
         });
         let mut free = 0.0;
         let phases = phases.map(|(x, at, text)| {
-            // One above the other nobody can read.
+            // Omit a label that would overlap the previous one.
             let shown = (x >= free).then(|| free = x + text.chars().count() as f64 * LETTER + 12.0);
             (x, at, text, shown.is_some())
         });
@@ -185,7 +185,7 @@ impl<'a> Draw<'a> {
 
     fn leaders(&mut self, roles: &[RoleSpan]) -> Band {
         let led: Vec<_> = roles.iter().filter(|role| role.role == Role::Leader).collect();
-        // Two that believe to lead at once are seen one above the other.
+        // Use separate lanes for nodes that consider themselves leader at the same time.
         let mut lanes = Lanes::default();
         let placed: Vec<_> = led.iter().map(|role| (lanes.put(role.span, None) as u64, *role)).collect();
         let body = html! {
@@ -215,7 +215,7 @@ impl<'a> Draw<'a> {
         };
         let shown = (role.role == Role::Leader).then_some(text);
         let shown = shown.filter(|text| text.chars().count() as f64 * LETTER < width).or_else(|| {
-            // The number alone is better than nothing.
+            // If the label does not fit, show only the term's number.
             let is_short = role.role == Role::Leader && width > LETTER * 3.0;
             is_short.then(|| text.rsplit(' ').next()).flatten()
         });
@@ -269,7 +269,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// A line that rises with the applied index; a point a pixel.
+    /// Draws the applied index as a line, at a resolution of one pixel.
     fn index(&self, points: &[(Micros, u64)], top: u64) -> Markup {
         let most = self.record.events.iter().filter_map(|event| match &event.what {
             What::Applied { index, .. } => Some(*index),
@@ -293,7 +293,7 @@ impl<'a> Draw<'a> {
                 continue;
             }
             if let Some((_, level)) = last {
-                // It stays until it rises.
+                // Draw a step: the line stays level until the index rises.
                 path.push_str(&format!("{},{} ", px(self.scale.x(*at)), px(level)));
             }
             path.push_str(&format!("{},{} ", px(self.scale.x(*at)), px(y(*index))));
@@ -354,7 +354,7 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// Curves from where a VM was to where it is next.
+    /// Draws a curve for each move of a VM between nodes.
     fn moves(&mut self) -> Markup {
         let mut places = std::mem::take(&mut self.places);
         places.sort_by_key(|(tenancy, _)| (&tenancy.vm, tenancy.epoch, tenancy.whole()));
@@ -406,7 +406,7 @@ impl<'a> Draw<'a> {
         bands
     }
 
-    /// All requests of one client that begin in the same place.
+    /// Draws one tick for a client's requests that start at the same position.
     fn tick(&self, operations: &[&Operation], top: u64) -> Markup {
         let worst = operations.iter().map(|it| it.outcome).max().unwrap_or(Outcome::Ok);
         let x = self.scale.x(operations[0].begun);
@@ -450,7 +450,7 @@ impl<'a> Draw<'a> {
     }
 }
 
-/// Of a VM that stopped and started under one epoch.
+/// Maximum number of runs listed for a VM that restarted within one epoch.
 const RUNS_TOLD_MAX: usize = 4;
 
 /// A fault's name in ids and classes.
@@ -471,7 +471,7 @@ pub fn key(fault: Fault) -> &'static str {
     }
 }
 
-/// The part of a run under the grant, and the part after it.
+/// Splits a VM's run into the part while it was granted to the node, and the part after.
 fn parts(ran: Span, granted: Option<Span>) -> impl Iterator<Item = (Span, bool)> {
     let end = granted.map_or(ran.to, |granted| granted.to.clamp(ran.from, ran.to));
     let parts = [(Span { from: ran.from, to: end }, false), (Span { from: end, to: ran.to }, true)];

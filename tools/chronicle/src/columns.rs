@@ -13,21 +13,21 @@ use crate::{
     story::{self, Cell, Kind, Row},
 };
 
-/// Wider only when there are so many nodes that no text would be left.
+/// Width of the report. It is exceeded only if the nodes' columns would leave no space for text.
 const WIDTH: usize = 120;
 const TEXT_MIN: usize = 34;
 const TIME: usize = 9;
-/// Faults shown beside a lane; of more, `+`.
+/// Maximum number of fault symbols beside a node's lane. More are shown as `+`.
 const FLAGS: usize = 2;
 
-/// Whether the reader's terminal knows colours.
+/// Whether the terminal supports colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Colours {
     None,
     Ansi,
 }
 
-/// How wide everything is.
+/// The widths of the columns.
 struct Layout {
     term: usize,
     index: usize,
@@ -69,7 +69,7 @@ const YELLOW: &str = "33";
 const RED_BOLD: &str = "1;31";
 const GREEN_BOLD: &str = "1;32";
 
-/// The whole report.
+/// Renders the whole report.
 pub fn report(record: &Record, colours: Colours) -> String {
     let rows = story::rows(record);
     let layout = Layout::of(record, &rows, colours);
@@ -103,7 +103,7 @@ fn head(out: &mut String, record: &Record, layout: &Layout) {
     }
 }
 
-/// Of roles and of what stands in their place.
+/// Returns the symbol for a node's role, or for the fault that has stopped the node.
 fn life(cell: &Cell) -> char {
     let still = [Fault::Power, Fault::Crash, Fault::Pause];
     if let Some(fault) = still.into_iter().find(|fault| cell.faults.contains(fault)) {
@@ -119,7 +119,7 @@ fn life(cell: &Cell) -> char {
     }
 }
 
-/// Stands for a space at which nothing is cut.
+/// A non-breaking space.
 const TIED: &str = "\u{a0}";
 
 fn legend(out: &mut String, layout: &Layout) {
@@ -233,7 +233,7 @@ fn verdict(out: &mut String, record: &Record, layout: &Layout) {
     }
 }
 
-/// Cut at spaces into pieces of at most so many characters; a word that is longer is cut.
+/// Wraps text at spaces into lines of at most `width` characters. A longer word is split.
 fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut pieces = vec![String::new()];
     for word in text.split(' ') {

@@ -11,13 +11,13 @@ use crate::{
     story::{self, Kind, Row},
 };
 
-/// A browser draws so many at ease; a page of as many is some megabytes long.
+/// Maximum number of marks. A browser draws this many easily, and the page has a few megabytes.
 pub const MARKS_MAX: usize = 20_000;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// The whole page.
+/// Renders the whole page.
 pub fn page(record: &Record) -> String {
     let spans = spans::of(record);
     let rows = story::rows(record);
@@ -46,7 +46,7 @@ pub fn page(record: &Record) -> String {
     markup.into_string()
 }
 
-/// Nothing but our own style and script, word for word.
+/// Builds a content security policy that allows only the page's own style and script.
 fn policy() -> String {
     let hash = |text: &str| format!("'sha256-{}'", BASE64.encode(&Sha256::digest(text.as_bytes())));
     format!("default-src 'none'; style-src {}; script-src {}", hash(STYLE), hash(SCRIPT))
@@ -86,7 +86,7 @@ fn head(record: &Record) -> Markup {
     }
 }
 
-/// Longer ones have a line of their own.
+/// Facts longer than this get their own line.
 const FACT_MAX: usize = 44;
 
 fn broken(record: &Record, why: &str) -> Markup {
@@ -100,7 +100,7 @@ fn broken(record: &Record, why: &str) -> Markup {
     }
 }
 
-/// A picture of eight by eight for each fault: told apart without colours too.
+/// Defines an 8×8 pattern for each fault, so that faults can be distinguished without colours.
 fn patterns() -> Markup {
     html! {
         svg.defs width="0" height="0" aria-hidden="true" focusable="false" {
@@ -143,7 +143,7 @@ fn swatch(name: &str) -> Markup {
     }
 }
 
-/// What the other marks mean: class of the sample, and words.
+/// The legend of the other marks: each sample's CSS class, and its description.
 const MARKS: [(&str, &str); 8] = [
     ("leads", "leads, with its term"),
     ("asks", "asks for votes"),

@@ -3,20 +3,20 @@
 /// Microseconds since the run began.
 pub type Micros = u64;
 
-/// A run.
+/// The record of one run.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
-    /// What ran: one line.
+    /// One-line description of the run.
     pub title: String,
-    /// What else is worth knowing, in order: seed, options, digest, counts.
+    /// Further details, in display order: seed, options, digest, counts.
     pub facts: Vec<(String, String)>,
-    /// The commands that play it again.
+    /// The commands that reproduce the run.
     pub again: Vec<String>,
-    /// Names, in the order of lanes; everything else refers to their places here.
+    /// Node names, in lane order. Other fields refer to nodes by their index here.
     pub nodes: Vec<String>,
     /// Ids that a verdict may mention, and the names that people know them by.
     pub names: Vec<(String, String)>,
-    /// In any order; [`Record::finish`] sorts them.
+    /// The events, in any order; [`Record::finish`] sorts them.
     pub events: Vec<Event>,
     pub operations: Vec<Operation>,
     pub verdict: Verdict,
@@ -32,30 +32,30 @@ pub struct Event {
 /// How the run ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Verdict {
-    /// It did not end: the program that ran it failed.
+    /// The run did not finish, because its runner failed.
     #[default]
     None,
     Good,
-    /// Everything that is wrong.
+    /// The run failed with these violations.
     Broken(Vec<String>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum What {
-    /// A sentence for the reader; of the whole city where no node is named.
+    /// A message about a node, or about the whole city if no node is named.
     Said {
         node: Option<usize>,
         text: String,
     },
-    /// A moment that divides the run.
+    /// The start of a phase of the run.
     Phase {
         text: String,
     },
-    /// A fault begins; the same one of the same node ends with it.
+    /// A fault starts. It ends any earlier fault of the same kind on the same node.
     FaultBegan {
         fault: Fault,
         node: usize,
-        /// It ends by itself then.
+        /// When the fault ends by itself, if it does.
         until: Option<Micros>,
         text: String,
     },
@@ -63,7 +63,7 @@ pub enum What {
         fault: Fault,
         node: usize,
     },
-    /// What the node is in agreement, from now on.
+    /// The node's Raft role from now on.
     Standing {
         node: usize,
         role: Role,
@@ -85,7 +85,7 @@ pub enum What {
         vm: String,
         epoch: u64,
     },
-    /// The VM runs there: seen on the server itself, whatever the city believes.
+    /// The VM runs on the node, as observed on the server and regardless of the city's state.
     Started {
         node: usize,
         vm: String,
@@ -102,10 +102,10 @@ pub enum What {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     pub client: String,
-    /// Who was asked, where that is known.
+    /// The node that received the request, if known.
     pub node: Option<usize>,
     pub begun: Micros,
-    /// None: no answer came.
+    /// When the response arrived; `None` if none did.
     pub ended: Option<Micros>,
     pub what: String,
     pub outcome: Outcome,
@@ -114,9 +114,9 @@ pub struct Operation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
     Ok,
-    /// Answered with a reason why not.
+    /// The request was refused with a reason.
     Refused,
-    /// No answer came: it may have happened.
+    /// No response arrived, so the request may or may not have taken effect.
     Unknown,
     Failed,
 }
@@ -134,14 +134,14 @@ impl Outcome {
     }
 }
 
-/// What a node is in agreement.
+/// A node's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Learner,
     Follower,
     Candidate,
     Leader,
-    /// Its process runs, and takes no part.
+    /// The node's process runs, but does not take part in Raft.
     Out,
 }
 
@@ -157,7 +157,7 @@ impl Role {
     }
 }
 
-/// What goes wrong with a node or its links.
+/// A fault of a node or of its links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Fault {
     Crash,
@@ -190,7 +190,7 @@ impl Fault {
         Self::Hypervisor,
     ];
 
-    /// In the legend.
+    /// The fault's name in the legend.
     pub fn word(self) -> &'static str {
         match self {
             Self::Crash => "process killed",
@@ -208,7 +208,7 @@ impl Fault {
         }
     }
 
-    /// In the columns.
+    /// The fault's symbol in the text report.
     pub fn symbol(self) -> char {
         match self {
             Self::Crash => 'x',
@@ -226,12 +226,12 @@ impl Fault {
         }
     }
 
-    /// Whether the node does nothing meanwhile.
+    /// Whether the fault halts the node.
     pub fn is_still(self) -> bool {
         self.ends_process() || self == Self::Pause
     }
 
-    /// Whether what the process was ends with it.
+    /// Whether the fault ends the node's process.
     pub fn ends_process(self) -> bool {
         matches!(self, Self::Crash | Self::Power)
     }
@@ -242,7 +242,7 @@ impl Record {
         self.events.push(Event { at, what });
     }
 
-    /// Brings everything in order; nothing comes after it.
+    /// Sorts the record. Nothing may be added afterwards.
     pub fn finish(&mut self) {
         self.events.sort_by_key(|event| event.at);
         self.operations.sort_by_key(|operation| operation.begun);
@@ -258,7 +258,7 @@ impl Record {
     }
 }
 
-/// For people: seconds, to the millisecond.
+/// Formats a time as seconds, with millisecond precision.
 pub fn seconds(at: Micros) -> String {
     format!("{}.{:03}", at / 1_000_000, at / 1000 % 1000)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::record::{Fault, Micros, Record, Role, What};
 
-/// From (inclusive) to (exclusive).
+/// A time span, including its start and excluding its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
     pub from: Micros,
@@ -34,12 +34,12 @@ pub struct Tenancy {
     pub vm: String,
     pub epoch: u64,
     pub granted: Option<Span>,
-    /// It may stop and start under one epoch.
+    /// The periods in which the VM ran. It may restart within one epoch.
     pub ran: Vec<Span>,
 }
 
 impl Tenancy {
-    /// From the first to the last that is known of it.
+    /// The span from the tenancy's first known moment to its last.
     pub fn whole(&self) -> Span {
         let spans = || self.granted.iter().chain(&self.ran);
         let from = spans().map(|span| span.from).min().unwrap_or(0);
@@ -47,17 +47,17 @@ impl Tenancy {
     }
 }
 
-/// Everything that lasts.
+/// All time spans of a run.
 #[derive(Debug, Default)]
 pub struct Spans {
     pub faults: Vec<FaultSpan>,
     pub roles: Vec<RoleSpan>,
     pub tenancies: Vec<Tenancy>,
-    /// Per node: what it had applied when.
+    /// Each node's applied index over time.
     pub applied: Vec<Vec<(Micros, u64)>>,
 }
 
-/// What has begun and not ended yet.
+/// The spans that have started but not ended.
 #[derive(Default)]
 struct Open {
     faults: BTreeMap<(usize, Fault), (FaultSpan, Option<Micros>)>,
@@ -67,7 +67,7 @@ struct Open {
     running: BTreeMap<(usize, String, u64), Micros>,
 }
 
-/// Reads a record that is finished.
+/// Computes the spans of a finished record.
 pub fn of(record: &Record) -> Spans {
     let mut open = Open::default();
     let mut spans = Spans { applied: vec![Vec::new(); record.nodes.len()], ..Spans::default() };
@@ -123,7 +123,7 @@ fn take(open: &mut Open, spans: &mut Spans, at: Micros, what: &What) {
             if let Some((before, by_itself)) = open.faults.insert((*node, *fault), (begun, *until)) {
                 spans.faults.push(closed_fault(before, by_itself, at));
             }
-            // What its process was, it is no longer; one that only stands still does not know.
+            // A node loses its role when its process ends, but not when it is only paused.
             if fault.ends_process() {
                 end_role(open, spans, *node, at);
             }

@@ -4,24 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::record::{Event, Fault, Micros, Outcome, Record, Role, What, seconds};
 
-/// More lines than this are left out in the middle: nobody reads them, and the beginning and the end tell most.
+/// Maximum number of lines. The excess is cut from the middle, because the start and the end matter most.
 pub const ROWS_MAX: usize = 3_000;
-/// Shorter is not a stretch: what went on in it is counted with the next.
+/// Minimum length of a quiet period. Activity in a shorter one is counted with the next.
 const QUIET_MIN: Micros = 1_500_000;
-/// VMs that move from one node within this are one event.
+/// VMs that leave one node within this time are reported as one event.
 const MOVE_TOGETHER: Micros = 200_000;
-/// Events that led to a broken promise: so many of the last, of VMs and of nodes each.
+/// Number of events shown as leading to a violation, for VMs and for nodes each.
 const BLAMED_MAX: usize = 12;
 
-/// One line.
+/// One line of the report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
     pub at: Micros,
     pub kind: Kind,
-    /// Who did it, or whom it met.
+    /// The node that acted, or was affected.
     pub node: Option<usize>,
     pub text: String,
-    /// How every node stands after it.
+    /// The status of every node after the event.
     pub cells: Vec<Cell>,
 }
 
@@ -37,7 +37,7 @@ pub enum Kind {
 /// One node, at the time of a line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cell {
-    /// None: no process, or one that has not spoken yet.
+    /// `None` if the node has no process, or has not reported a role yet.
     pub role: Option<Role>,
     pub term: u64,
     pub applied: u64,
@@ -71,7 +71,7 @@ fn thinned(mut rows: Vec<Row>) -> Vec<Row> {
     rows
 }
 
-/// What went on without a line of its own.
+/// Counts of the activity that gets no line of its own.
 #[derive(Debug, Default)]
 struct Counts {
     answers: BTreeMap<Outcome, usize>,
@@ -94,7 +94,7 @@ struct Teller<'a> {
     rows: Vec<Row>,
     last: Micros,
     counts: Counts,
-    /// Places in `record.operations`, by when they were over.
+    /// The end time and outcome of each request, ordered by time.
     answers: Vec<(Micros, Outcome)>,
     answered: usize,
     /// Each VM's last node.
@@ -124,7 +124,7 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// Time goes on to the next event: what ends by itself ends, what waited is told.
+    /// Advances to `at`: ends the faults that have expired, and emits pending lines.
     fn pass(&mut self, at: Micros) {
         let due = self.until.iter().filter(|(_, until)| **until <= at).map(|(key, until)| (*until, *key));
         let mut due: Vec<_> = due.collect();
@@ -147,7 +147,7 @@ impl<'a> Teller<'a> {
     fn tell(&mut self, at: Micros, kind: Kind, node: Option<usize>, text: impl Into<String>) {
         self.quiet(at);
         let row = Row { at, kind, node, text: text.into(), cells: self.cells.clone() };
-        // One thing that meets several nodes at once is said once.
+        // Report an event only once if it affects several nodes at the same time.
         let is_same = |last: &Row| (last.at, last.kind, &last.text) == (row.at, row.kind, &row.text);
         match self.rows.last_mut().filter(|last| is_same(last)) {
             Some(last) => last.cells = row.cells,
@@ -157,8 +157,8 @@ impl<'a> Teller<'a> {
         self.last = at;
     }
 
-    /// A line for the stretch since the last one, if it was long and something went on. It shows how nodes
-    /// stood before what ends it.
+    /// Emits a summary line for the period since the last line, if it was long and had activity. The line
+    /// shows the nodes' status before the event that ends the period.
     fn quiet(&mut self, at: Micros) {
         while let Some((_, outcome)) = self.answers.get(self.answered).filter(|(over, _)| *over <= at) {
             *self.counts.answers.entry(*outcome).or_default() += 1;
@@ -278,7 +278,7 @@ fn told(counts: &Counts, stretch: Micros) -> Option<String> {
     (!parts.is_empty()).then(|| format!("{seconds}.{tenth} s: {}", parts.join(", ")))
 }
 
-/// What led to a broken promise: the last events of the nodes and VMs that the verdict names.
+/// Lists the events that led to a violation: the last ones of the nodes and VMs that the verdict names.
 pub fn blamed(record: &Record, why: &str) -> Vec<(Micros, String)> {
     let why = record.named(why);
     let words: BTreeSet<&str> =
@@ -288,7 +288,7 @@ pub fn blamed(record: &Record, why: &str) -> Vec<(Micros, String)> {
     let nodes: BTreeSet<usize> = nodes().collect();
     let names_vm = record.events.iter().any(|event| vm_of(&event.what).is_some_and(is_named));
     let concerns = |what: &What| match vm_of(what) {
-        // Where a VM is named, other VMs of the same node say nothing.
+        // If the verdict names a VM, the other VMs on its node are irrelevant.
         Some(vm) => is_named(vm) || (!names_vm && node_of(what).is_some_and(|node| nodes.contains(&node))),
         None => {
             !matches!(what, What::Applied { .. }) && node_of(what).is_none_or(|node| nodes.contains(&node))

@@ -1,4 +1,4 @@
-//! The report of a made-up run, as it is to look. `REWRITE=1` writes it again.
+//! Golden test of the example run's text report. `REWRITE=1` regenerates the expected output.
 
 mod example;
 

@@ -9,7 +9,7 @@ use std::{
 
 use scp_chronicle::{Operation, Outcome, Record, page};
 
-/// The text of an element that begins so.
+/// Counts the occurrences of `what` in the page.
 fn count(page: &str, what: &str) -> usize {
     page.matches(what).count()
 }
@@ -20,13 +20,13 @@ fn a_page_loads_nothing_and_shows_what_is_hostile_as_text() {
     for loads in ["src=", "href=", "url(http", "@import", "//cdn", "http://", "https://"] {
         assert_eq!(count(&page, loads), 0, "{loads} in the page");
     }
-    // Ours, and no other.
+    // The page has only its own script and style.
     assert_eq!((count(&page, "<script"), count(&page, "<style")), (1, 1));
     assert!(page.contains("&lt;script&gt;document.title="), "the text of the run is not there");
     assert_eq!(count(&page, "<script>document"), 0);
 }
 
-/// HTML that closes what it opens can be read as XML, but for its void elements.
+/// Parses the page as XML, which works for well-formed HTML apart from its void elements.
 #[test]
 fn every_element_is_closed() {
     let page = page::page(&example::run());
@@ -74,7 +74,7 @@ fn a_long_run_makes_a_page_of_a_few_megabytes() {
     assert!(page.contains("marks did not fit"), "nothing is said of what was left out");
 }
 
-/// Debian's; `cargo xtask test` installs it.
+/// Opens the page in Debian's Chromium, which `cargo xtask test` installs.
 fn browser(options: &[&str], page: &Path) -> String {
     let profile = tempfile::tempdir().expect("a directory for the browser's profile");
     let output = Command::new("chromium")
@@ -97,7 +97,7 @@ fn written(record: &Record) -> (tempfile::TempDir, std::path::PathBuf) {
     (dir, path)
 }
 
-/// The browser's own tree: what it made of the page after its script ran.
+/// Checks the browser's DOM after the page's script has run.
 #[test]
 fn a_browser_shows_every_part_of_the_run() {
     let (_dir, path) = written(&example::run());
@@ -115,18 +115,18 @@ fn a_browser_shows_every_part_of_the_run() {
     told("n2 leads in term 1, 0.450 to 7.000 s (6550 ms)");
     told("n3 leads in term 2");
     told("vm-1 on n1, epoch 15: granted 10.000 to 31.000 s");
-    // It moved, and was not stopped where it was.
+    // The example has a VM that moved without being stopped on its old node.
     assert!(count(&dom, "<path d=\"M") >= 2, "no curve of a VM that moves");
     told("class=\"ran late\"");
     for outcome in ["ok", "refused", "unknown", "failed"] {
         told(&format!("mark op {outcome}"));
     }
-    // Rows take the focus: the leader's, three nodes', two clients'.
+    // Six rows are focusable: one for the leader, three for nodes and two for clients.
     assert_eq!(count(&dom, "<g class=\"band\" tabindex=\"0\""), 6);
     assert_eq!(count(&dom, "<script>"), 1);
 }
 
-/// The policy lets the page's own script run: it answers to a key, and hostile text does not.
+/// The content security policy lets the page's own script handle a key, and blocks injected scripts.
 #[test]
 fn the_script_of_the_page_runs_and_no_other() {
     let record = example::run();

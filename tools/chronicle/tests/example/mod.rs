@@ -2,7 +2,7 @@
 
 use scp_chronicle::{Fault, Operation, Outcome, Record, Role, Verdict, What};
 
-/// What no page may show as anything but text.
+/// Markup that the page must escape.
 pub const HOSTILE: &str = "<script>document.title='taken'</script> & \"quoted\" 'single' ]]>";
 
 const MS: u64 = 1_000;
@@ -105,7 +105,7 @@ fn machines(record: &mut Record) {
         record.push(3 * S, What::Granted { node, vm: vm(number), epoch });
         record.push(3_300 * MS, What::Started { node, vm: vm(number), epoch });
     }
-    // Those of n2 move when it is declared down; one of them was not stopped there.
+    // The VMs of n2 move when it is declared down, but one of them also keeps running there.
     record.push(10 * S, What::Said { node: None, text: "bb00 is declared down".into() });
     for number in [1, 3] {
         let epoch = 14 + number;

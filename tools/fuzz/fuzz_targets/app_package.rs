@@ -1,4 +1,4 @@
-//! An application's package and its configuration files, as a user pushes them, and the texts of an exported VM.
+//! Fuzzes an application's package and configuration files, and the texts of an exported VM.
 #![no_main]
 
 use std::io::Write;

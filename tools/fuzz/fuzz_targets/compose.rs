@@ -1,4 +1,4 @@
-//! A Compose file, its `.env` and its override file, separated by NUL; and the same bytes as an uploaded file.
+//! Fuzzes a Compose file, its `.env` and its override file, separated by NUL; and the same bytes as an uploaded file.
 #![no_main]
 
 use std::{io::Write, sync::Arc};

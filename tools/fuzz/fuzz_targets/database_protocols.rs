@@ -1,4 +1,4 @@
-//! What clients and engines send to the database proxy.
+//! Fuzzes the messages that clients and engines send to the database proxy.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! The SQL of a database dump, for an import into either engine and for the advisor.
+//! Fuzzes the SQL of a database dump, as read by an import into either engine and by the advisor.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! What an initiator sends to the iSCSI portal.
+//! Fuzzes the messages that an initiator sends to the iSCSI portal.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

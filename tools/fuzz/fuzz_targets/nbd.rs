@@ -1,4 +1,4 @@
-//! What the clients and servers of volumes send to each other.
+//! Fuzzes the NBD messages between the clients and servers of volumes.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

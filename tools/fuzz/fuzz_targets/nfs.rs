@@ -1,4 +1,4 @@
-//! What an NFS server sends to the client of a share.
+//! Fuzzes an NFS server's replies to the client of a share.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

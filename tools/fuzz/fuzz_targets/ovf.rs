@@ -1,4 +1,4 @@
-//! An exported VM: an OVA, an OVF descriptor, or the descriptor of a VMDK.
+//! Fuzzes an exported VM: an OVA, an OVF descriptor, or the descriptor of a VMDK.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

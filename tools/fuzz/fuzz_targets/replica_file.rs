@@ -1,4 +1,4 @@
-//! A replica's file with arbitrary damage: a read fails, or returns what was written.
+//! Fuzzes a replica's file with arbitrary damage: a read must fail, or return what was written.
 #![no_main]
 
 #[allow(dead_code, reason = "the store's tests use the rest")]

@@ -18,17 +18,17 @@ use crate::{
     Options, Run, Server, Servers, VmProcess, clock::POLL_EVERY, output_of, retry, run, wait_for, wait_until,
 };
 
-/// Generous; what is waited for takes seconds on an idle machine.
+/// Generous timeout for waits that take seconds on an idle machine.
 pub const SOON: Duration = Duration::from_secs(90);
 
 /// Where `scpd` listens for root on each server, as it does by default.
 pub const SOCKET: &str = "/run/scp/scpd.sock";
 pub const DATA_DIR: &str = "/var/lib/scp";
 
-/// In the directory of a run: the seeded bug that its programs have.
+/// File in a run's directory that names the seeded bug of its programs.
 const SEEDED_BUG: &str = "seeded-bug";
 
-/// On a server's disks: further flags of its `scpd`, like `SCPD_FLAGS` in `/etc/default/scpd`.
+/// File on a server's disks with further flags for its `scpd`, like `SCPD_FLAGS` in `/etc/default/scpd`.
 const FLAGS: &str = "scpd.flags";
 
 /// The programs under test.
@@ -38,11 +38,11 @@ pub struct Binaries {
     pub scpctl: PathBuf,
 }
 
-/// Servers with the software on them.
+/// Emulated servers with the platform installed.
 #[derive(Debug)]
 pub struct City {
     pub servers: Servers,
-    /// Pid of each server's `scpd`, of those that were started here.
+    /// Pid of each `scpd` that this handle has started, by server.
     pids: BTreeMap<String, u32>,
 }
 
@@ -100,12 +100,12 @@ impl City {
         self.servers.servers.iter().try_for_each(|server| server.add_own_disk(&[&xtask, "drive"]))
     }
 
-    /// Whatever is started from now on has this bug.
+    /// Enables a seeded bug in all programs started from now on.
     pub fn seed_bug(&self, bug: &str) -> Result<()> {
         fs::write(self.servers.run.dir.join(SEEDED_BUG), bug).context("the seeded bug cannot be noted")
     }
 
-    /// The server's `scpd` has these flags from its next start on.
+    /// Sets the flags of the server's `scpd`, from its next start on.
     pub fn set_flags(&mut self, name: &str, flags: &str) -> Result<()> {
         fs::write(self.servers.get(name)?.disks().join(FLAGS), flags).context("the flags cannot be written")
     }
@@ -114,7 +114,7 @@ impl City {
         self.servers.run.dir.join("bin")
     }
 
-    /// Where operators' commands begin: every server sees the same files here.
+    /// The working directory of commands, which all servers share.
     pub fn share(&self) -> PathBuf {
         self.servers.run.dir.join("share")
     }
@@ -129,10 +129,10 @@ impl City {
         found.with_context(|| format!("there is no server {name}"))
     }
 
-    /// A command on a server, as its root would type it.
+    /// Builds a command that runs as root on a server.
     pub fn command(&self, server: &str, words: &[&str]) -> Result<Command> {
         let server = self.server(server)?;
-        // `env -C` because only inside is it known where to go.
+        // Use `env -C`, because the directory must be changed inside the server's namespaces.
         let mut command = server.command("env")?;
         command.arg("-C").arg(self.share()).args(words);
         let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/sbin:/usr/bin:/sbin:/bin".into());
@@ -161,7 +161,7 @@ impl City {
             let (server, mut command) = (self.server(name)?, self.command(name, &["scpd"])?);
             let flags = fs::read_to_string(server.disks().join(FLAGS)).unwrap_or_default();
             command.args(server.scpd_flags()).args(flags.split_whitespace());
-            // The socket of a killed process would be taken for that of the new one.
+            // Remove a killed process's socket, which would be mistaken for the new one's.
             let _ = fs::remove_file(server.path(SOCKET)?);
             self.spawn(name, &mut command)?;
         }
@@ -183,7 +183,7 @@ impl City {
         Ok(())
     }
 
-    /// Fails early if `scpd` has ended.
+    /// Waits until `is_up` is true. Fails early if `scpd` has exited.
     pub fn wait_for_start(&self, name: &str, is_up: impl Fn() -> bool) -> Result<()> {
         let started = wait_until(SOON, || {
             let is_up = is_up();
@@ -197,7 +197,7 @@ impl City {
 
     /// Whether the server's `scpd` runs, or is paused.
     pub fn is_alive(&self, name: &str) -> bool {
-        // A zombie's exe leads nowhere.
+        // A zombie's `exe` link does not resolve, so it counts as dead.
         self.pids.get(name).is_some_and(|pid| Path::new(&format!("/proc/{pid}/exe")).exists())
     }
 
@@ -232,14 +232,14 @@ impl City {
         self.start_scpd(name)
     }
 
-    /// Ends `scpd` on a server by a signal; everything else there goes on.
+    /// Stops a server's `scpd` with a signal. The server's other processes keep running.
     pub fn end_scpd(&mut self, name: &str, signal: Signal) -> Result<()> {
         self.signal(name, signal)?;
         self.wait_for_end(name)?;
         self.wait_for_lock(name)
     }
 
-    /// The last thread of a killed `scpd` holds the lock that the next one needs.
+    /// Waits until the last thread of a killed `scpd` has released the lock that the next one needs.
     fn wait_for_lock(&self, name: &str) -> Result<()> {
         run(&mut self.command(name, &["flock", "--wait", "60", "/var/lib/scp/lock", "true"])?)
     }
@@ -265,7 +265,7 @@ impl City {
         Ok(())
     }
 
-    /// Waits until so many nodes are up and, with three or more, the city survives the loss of one. Returns the status on `n1`.
+    /// Waits until `nodes` nodes are up and, with three or more, the city survives the loss of one. Returns the status on `n1`.
     pub fn wait_until_ready(&self, nodes: u64) -> Result<Value> {
         let is_ready =
             |it: &Value| it["nodes_up"] == nodes && (nodes < 3 || it["survives"].as_u64() >= Some(1));
@@ -292,7 +292,7 @@ impl City {
         fs::read_to_string(self.servers.run.dir.join(name).join("scpd.log")).unwrap_or_default()
     }
 
-    /// The last lines of that log, without those of polling clients.
+    /// The last lines of a server's `scpd.log`, without those of polling clients.
     pub fn log_end(&self, name: &str) -> String {
         let text = self.log(name);
         let lines: Vec<_> = text.lines().filter(|line| !line.contains("method=GET")).collect();
@@ -311,13 +311,13 @@ impl City {
         output_of(&shown, self.command(server, &["bash"])?.arg(script).args(words))
     }
 
-    /// `scpctl WORDS` on a server; gives its stdout.
+    /// Runs `scpctl` on a server, and returns its stdout.
     pub fn scpctl(&self, server: &str, words: &[&str]) -> Result<String> {
         let shown = format!("`scpctl {}` on {server}", words.join(" "));
         output_of(&shown, self.command(server, &["scpctl"])?.args(words))
     }
 
-    /// The same, read as JSON.
+    /// Runs `scpctl` on a server, and parses its output as JSON.
     pub fn ask(&self, server: &str, words: &[&str]) -> Result<Value> {
         let text = self.scpctl(server, &[words, &["--output", "json"]].concat())?;
         serde_json::from_str(&text).with_context(|| format!("`scpctl {}` wrote no JSON", words.join(" ")))
@@ -342,7 +342,7 @@ impl City {
         retry(SOON, POLL_EVERY, || self.scpctl(server, words))
     }
 
-    /// Where a VM's processes run: the servers' names.
+    /// Returns the names of the servers on which a VM has a process.
     pub fn servers_of(&self, processes: &[VmProcess], uuid: &str) -> Vec<String> {
         let names = self.servers.names();
         let ours = processes.iter().filter(|process| process.uuid == uuid);
@@ -362,7 +362,7 @@ impl Server {
     }
 }
 
-/// Whether nothing is left of a process but its exit status, of all its threads.
+/// Whether all threads of a process have exited. It may still be a zombie.
 fn has_ended(pid: u32) -> bool {
     let Ok(status) = fs::read_to_string(format!("/proc/{pid}/status")) else { return true };
     let field =

@@ -8,16 +8,15 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Lets other processes go on.
+/// Sleeps for the duration.
 pub fn pause(duration: Duration) {
     std::thread::sleep(duration);
 }
 
-/// How often a condition outside this process is looked at: far below what a person notices, far above
-/// what looking costs.
+/// Poll interval for external conditions: too short for a person to notice, and far longer than a poll takes.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// Waits until `ready` gives a value, for at most `limit`; none when it never did.
+/// Polls until `ready` returns a value. Returns `None` after `limit`.
 pub fn wait_until<T>(limit: Duration, mut ready: impl FnMut() -> Option<T>) -> Option<T> {
     let begin = now();
     loop {
@@ -31,12 +30,12 @@ pub fn wait_until<T>(limit: Duration, mut ready: impl FnMut() -> Option<T>) -> O
     }
 }
 
-/// Waits until a condition holds; none if it never did.
+/// Polls until a condition holds. Returns `None` after `limit`.
 pub fn wait_for(limit: Duration, mut holds: impl FnMut() -> bool) -> Option<()> {
     wait_until(limit, || holds().then_some(()))
 }
 
-/// Returns the first success, or the last error.
+/// Retries an attempt. Returns the first success, or the last error.
 pub fn retry<T, E>(
     limit: Duration,
     interval: Duration,

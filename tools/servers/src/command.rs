@@ -9,12 +9,12 @@ fn show(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
-/// Runs to the end; an exit status other than 0 is an error with what the command said.
+/// Runs a command to completion. A nonzero exit status is an error that includes the command's output.
 pub fn run(command: &mut Command) -> Result<()> {
     output(command).map(drop)
 }
 
-/// Runs to the end and gives what it wrote on stdout.
+/// Runs a command to completion, and returns its stdout.
 pub fn output(command: &mut Command) -> Result<String> {
     output_of(&format!("`{}`", show(command)), command)
 }

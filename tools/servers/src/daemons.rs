@@ -6,11 +6,11 @@ use anyhow::{Context, Result, bail};
 
 use crate::{clock, run, server::Server};
 
-/// virtlogd first: libvirtd hands it the guests' consoles.
+/// The daemons in start order. virtlogd is first, because libvirtd hands it the guests' consoles.
 const DAEMONS: [(&str, &str); 2] =
     [("virtlogd", "/run/libvirt/virtlogd-sock"), ("libvirtd", "/run/libvirt/libvirt-sock")];
 
-/// Generous: a loaded machine takes seconds to start a daemon that needs a fraction of one.
+/// Generous timeout for a daemon's start, which takes seconds on a loaded machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// libvirt's cache of QEMU's capabilities, on a server's disks.
@@ -19,12 +19,12 @@ const CAPABILITIES: &str = "var/cache/libvirt/qemu/capabilities";
 /// does not work.
 const SAVED_CAPABILITIES: &str = "/var/cache/scp-servers/qemu-capabilities";
 
-/// A failure only costs a later server its own probe.
+/// Saves a server's capabilities cache. A failure only costs a later server its own probe.
 pub(crate) fn save_capabilities(disks: &Path) {
     let _ = copy_capabilities(&disks.join(CAPABILITIES), Path::new(SAVED_CAPABILITIES));
 }
 
-/// Each file appears atomically, because runs start and end concurrently.
+/// Copies the cache. Each file appears atomically, because runs start and end concurrently.
 fn copy_capabilities(from: &Path, to: &Path) -> io::Result<()> {
     let files = fs::read_dir(from)?;
     fs::create_dir_all(to)?;
@@ -40,12 +40,12 @@ fn copy_capabilities(from: &Path, to: &Path) -> io::Result<()> {
 /// no network is started by itself, and no domain of the machine is seen.
 pub(crate) fn configure(disks: &Path) -> Result<()> {
     if !disks.join(CAPABILITIES).exists() {
-        // Nothing is saved before the first run has ended.
+        // Ignore a failure: no saved cache exists before the first run has ended.
         let _ = copy_capabilities(Path::new(SAVED_CAPABILITIES), &disks.join(CAPABILITIES));
     }
     let etc = disks.join("etc/libvirt");
     fs::create_dir_all(etc.join("qemu")).context("/etc/libvirt cannot be made")?;
-    // There is no polkit on the server: root's socket is for root by its file mode.
+    // The server has no polkit, so the socket's file mode restricts it to root.
     run::write(&etc.join("libvirtd.conf"), "auth_unix_rw = \"none\"\nunix_sock_rw_perms = \"0700\"\n")
 }
 

@@ -21,7 +21,7 @@ use anyhow::{Context, Result};
 use crate::{Outsider, Servers, output};
 
 const ADDRESS: &str = "10.77.0.250";
-/// For `scpctl app settings --registry debian=URL`.
+/// The mirror's URL, for `scpctl app settings --registry debian=URL`.
 pub const URL: &str = "http://10.77.0.250/debian";
 /// Each directory of the mirror, and the label of the archive behind it.
 const ARCHIVES: [(&str, &str); 4] = [
@@ -37,7 +37,7 @@ pub fn machine(servers: &Servers) -> Result<Outsider> {
     servers.outsider("mirror", ADDRESS)
 }
 
-/// Must be called in the network namespace of [`machine`].
+/// Opens the mirror's listener. Must be called in the network namespace of [`machine`].
 pub fn listen() -> Result<TcpListener> {
     TcpListener::bind((ADDRESS, 80)).context("the mirror cannot listen")
 }
@@ -51,7 +51,7 @@ pub fn serve(listener: &TcpListener, dir: &Path) {
     });
 }
 
-/// Serves in a thread.
+/// Starts the mirror in a background thread.
 pub fn start(servers: &Servers) -> Result<()> {
     let (listener, dir) = (machine(servers)?.inside(listen)??, servers.run.dir.clone());
     thread::spawn(move || serve(&listener, &dir));
@@ -87,7 +87,7 @@ fn upstream_path(path: &str) -> String {
 }
 
 fn archive_url(label: &str) -> Option<&'static str> {
-    // apt needs over a second of processor time for this list.
+    // Cache this list, because apt needs over a second of processor time for it.
     static TARGETS: LazyLock<String> = LazyLock::new(|| {
         output(Command::new("apt-get").args(["indextargets", "--format", "$(LABEL)|$(REPO_URI)"]))
             .unwrap_or_default()
@@ -95,7 +95,7 @@ fn archive_url(label: &str) -> Option<&'static str> {
     TARGETS.lines().find_map(|line| line.strip_prefix(label)?.strip_prefix('|'))
 }
 
-/// A package's file never changes, so it is kept for the next root or server.
+/// Downloads a file. Packages never change, so they are cached for the next root or server.
 fn download(url: &str, dir: &Path) -> Option<File> {
     static DOWNLOADS: AtomicU64 = AtomicU64::new(0);
     let kept = url.rsplit('/').next().filter(|name| name.ends_with(".deb")).map(|name| dir.join(name));

@@ -12,7 +12,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::{run::Run, servers::connect};
 
-/// A client or neighbour on the servers' network. It goes with the run.
+/// A client or neighbour on the servers' network. It is removed when the run ends.
 #[derive(Debug, Clone)]
 pub struct Outsider {
     namespace: String,
@@ -24,25 +24,25 @@ impl Outsider {
         Ok(Self { namespace: run.namespace(name) })
     }
 
-    /// A command that will run there, with the files of this machine.
+    /// Builds a command that runs in the outsider's network namespace, with the host's files.
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace, program]);
         command
     }
 
-    /// Its network namespace, for [`inside`].
+    /// Path of the outsider's network namespace, for [`inside`].
     pub fn path(&self) -> PathBuf {
         Path::new("/run/netns").join(&self.namespace)
     }
 
-    /// Does some work there.
+    /// Runs `work` in the outsider's network namespace.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         inside(&self.path(), work)
     }
 }
 
-/// Does some work on a thread in the network namespace that the path leads to.
+/// Runs `work` on a thread in the network namespace at this path.
 pub fn inside<T: Send>(namespace: &Path, work: impl FnOnce() -> T + Send) -> Result<T> {
     let file = File::open(namespace).with_context(|| format!("{} cannot be opened", namespace.display()))?;
     std::thread::scope(|scope| {

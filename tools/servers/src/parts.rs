@@ -21,7 +21,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// As scenarios write it.
+    /// Parses the name that scenarios use for a kind of process.
     pub fn from_word(word: &str) -> Result<Self> {
         let all =
             [Self::Head, Self::Gate, Self::Copy, Self::Proxy, Self::Engine, Self::Dnsmasq, Self::Sandbox];
@@ -57,7 +57,7 @@ fn has_replica(pid: u32) -> bool {
 }
 
 impl Server {
-    /// Its processes of that kind.
+    /// Lists the server's processes of this kind.
     pub fn pids_of(&self, part: Part) -> Result<Vec<u32>> {
         let is_part = |pid: &u32| match Part::of(*pid) {
             Some(Part::Head) if part == Part::Copy => has_replica(*pid),
@@ -66,18 +66,18 @@ impl Server {
         Ok(self.pids()?.into_iter().filter(is_part).collect())
     }
 
-    /// Sends them a signal, and says how many there were.
+    /// Signals the server's processes of this kind, and returns their number.
     pub fn signal(&self, part: Part, signal: Signal) -> Result<usize> {
         let pids = self.pids_of(part)?.into_iter().filter_map(|pid| Pid::from_raw(pid.try_into().ok()?));
         Ok(pids.filter(|pid| kill_process(*pid, signal).is_ok()).count())
     }
 
-    /// The same with SIGCONT.
+    /// Sends SIGCONT to the processes of this kind, and returns their number.
     pub fn wake(&self, part: Part) -> Result<usize> {
         self.signal(part, Signal::CONT)
     }
 
-    /// The same with SIGKILL.
+    /// Sends SIGKILL to the processes of this kind, and returns their number.
     pub fn kill(&self, part: Part) -> Result<usize> {
         self.signal(part, Signal::KILL)
     }

@@ -14,13 +14,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::clock;
 
-/// A running QEMU, found by looking at the machine rather than by asking anyone.
+/// A running QEMU, found in the host's process table and not through the platform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VmProcess {
     pub pid: u32,
-    /// Inode of its network namespace: which server it runs on.
+    /// Inode of the process's network namespace, which identifies its server.
     pub namespace: u64,
-    /// The UUID it was started with.
+    /// The VM's UUID, from QEMU's command line.
     pub uuid: String,
 }
 
@@ -38,14 +38,14 @@ impl VmProcess {
         status.is_ok_and(|status| status.contains("<domstatus state='running'"))
     }
 
-    /// Whether a signal has stopped it: it is there, and does nothing.
+    /// Whether a signal has stopped the process.
     pub fn is_stopped(&self) -> bool {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
         stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['T', 't']))
     }
 }
 
-/// Pids of everything alive; a zombie has no namespace and no command line, so it drops out below.
+/// Lists all pids. Callers skip zombies, which have no namespace and no command line.
 fn pids() -> Result<Vec<u32>> {
     let entries = fs::read_dir("/proc").context("/proc cannot be read")?;
     Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
@@ -64,14 +64,14 @@ fn mounts_of_pid(pid: u32) -> Option<u64> {
     namespace_of(Path::new(&format!("/proc/{pid}/ns/mnt")))
 }
 
-/// What the processes of one server have and no others.
+/// The namespaces that identify one server's processes.
 #[derive(Debug)]
 pub(crate) struct Inside {
-    /// Its network namespace.
+    /// The server's network namespace.
     network: u64,
-    /// Its mount namespace, which a process keeps that enters a further network namespace. None: it is off.
+    /// The server's mount namespace, which processes keep in nested network namespaces. `None` if the server is off.
     mounts: Option<Held>,
-    /// Network namespaces of the sandboxes and share servers that run on it, which have their own mounts too.
+    /// Network namespaces of the server's sandboxes and share servers, which have their own mounts too.
     sandboxes: Vec<Held>,
     run: Option<RunMount>,
     anchor: Option<u32>,
@@ -102,11 +102,11 @@ impl RunMount {
 /// Where `scpd` notes the first process of each sandbox.
 const SANDBOXES: &str = "run/scp/databases/sandboxes";
 
-/// Runs in a server's mount namespace, whose `/run` is its own. A forced unmount aborts a FUSE connection.
+/// Script that aborts FUSE connections by forced unmounts. It runs in a server's mount namespace, which has its own `/run`.
 pub(crate) const ABORT_SHARES: &str = r"grep -Eo ' /run/scp/(shares|iscsi)/[^ ]* fuse.scp-share ' /proc/self/mounts | cut -d' ' -f2 |
     xargs --no-run-if-empty umount --force --lazy --no-canonicalize --internal-only";
 
-/// A namespace that is held: the number of one that is gone is another's at once, whose processes would be killed.
+/// A namespace that is held open. Otherwise its inode number could be reused, and unrelated processes killed.
 #[derive(Debug)]
 struct Held {
     inode: u64,
@@ -133,13 +133,13 @@ fn sandboxes(anchor: u32) -> Vec<Held> {
 }
 
 impl Inside {
-    /// `anchor`: what holds the mount namespace.
+    /// `anchor` is the pid of the process that holds the mount namespace.
     pub(crate) fn new(network: u64, anchor: Option<u32>) -> Self {
         let mounts = anchor.and_then(|pid| {
             let file = File::open(format!("/proc/{pid}/ns/mnt")).ok()?;
             Some(Held { inode: file.metadata().ok()?.ino(), _file: file })
         });
-        // The machine's own is no server's, whatever a file says.
+        // Never treat the host's mount namespace as a server's, even if the anchor file points to it.
         let own = mounts_of_pid(std::process::id());
         let mounts = mounts.filter(|mounts| Some(mounts.inode) != own);
         let anchor = anchor.filter(|_| mounts.is_some());
@@ -159,36 +159,36 @@ impl Inside {
         network == Some(self.network) || self.mounts.as_ref().is_some_and(is_mounted) || is_sandboxed()
     }
 
-    /// Everything in there.
+    /// Lists all processes of the server.
     pub(crate) fn pids(&self) -> Result<Vec<u32>> {
         // Mount tables are slow to read, so each namespace's table is read once.
         let mut has_run = BTreeMap::new();
         let mut is_derived = |pid: u32| {
             let (run, mounts) = self.run.as_ref().zip(mounts_of_pid(pid))?;
             let is_likely = *has_run.entry(mounts).or_insert_with(|| run.is_mounted_for(pid));
-            // Another namespace may have taken the number since.
+            // Check again, because another namespace may have reused the inode number.
             Some(is_likely && run.is_mounted_for(pid))
         };
         Ok(pids()?.into_iter().filter(|pid| self.has(*pid) || is_derived(*pid) == Some(true)).collect())
     }
 
-    /// A signal for all of it.
+    /// Sends a signal to all processes of the server.
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         for pid in self.pids()? {
             if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-                // One that is gone needs none.
+                // The process may have exited already.
                 let _ = kill_process(pid, signal);
             }
         }
         Ok(())
     }
 
-    /// Aborts the FUSE connections of its shares and iSCSI exports, so that nothing waits for a killed process.
+    /// Aborts the FUSE connections of the server's shares and iSCSI exports, so that nothing waits for a killed process.
     fn abort_shares(&self) -> Result<()> {
         let has = |pid: u32, dir: &str| Path::new(&format!("/proc/{pid}/root/run/scp/{dir}")).exists();
         let has_shares = |pid: &u32| has(*pid, "shares") || has(*pid, "iscsi");
         let Some(anchor) = self.anchor.filter(has_shares) else { return Ok(()) };
-        // Without power, nothing reacts to the errors.
+        // Stop all processes first: in a real power cut, none could react to the errors.
         self.signal(Signal::STOP)?;
         let mut command = Command::new("nsenter");
         command.args(["--target", &anchor.to_string(), "--mount", "sh", "-c", ABORT_SHARES]);
@@ -196,7 +196,7 @@ impl Inside {
         command.output().map(drop).context("the shares of a server cannot be aborted")
     }
 
-    /// SIGKILL for all of it, until nothing is left: a process that forks while it is killed is met in the next round.
+    /// Kills all processes of the server. Repeats until none is left, to catch those that fork meanwhile.
     pub(crate) fn kill(&self) -> Result<usize> {
         self.abort_shares()?;
         let mut killed = 0;
@@ -204,7 +204,7 @@ impl Inside {
             let pids = self.pids().ok()?;
             for pid in &pids {
                 let pid = i32::try_from(*pid).ok().and_then(Pid::from_raw)?;
-                // Gone already is as good as killed.
+                // A process that has already exited is not an error.
                 killed += usize::from(kill_process(pid, Signal::KILL).is_ok());
             }
             pids.is_empty().then_some(())
@@ -216,10 +216,10 @@ impl Inside {
     }
 }
 
-/// When the process began, in clock ticks since boot: tells a process from a later one with its pid.
+/// A process's start time in clock ticks since boot, which distinguishes it from a later one with the same pid.
 pub(crate) fn began(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold blanks: fields are counted from behind it; this is the 22nd.
+    // The start time is field 22. Count from after the name in parentheses, which may contain spaces.
     stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()
 }
 

@@ -17,19 +17,19 @@ use crate::{Server, Servers, now, pause, run, wait_until};
 
 /// The guest's user data.
 pub const RECORDER: &str = include_str!("recorder.sh");
-/// Where on its disk the records are, as the script has it: offset and length in bytes.
+/// Offset and length of the records on the guest's disk, in bytes. Must match the script.
 pub const AREA: (u64, u64) = (1_000_000 * 512, 100_000 * 512);
-/// A record takes some 20 ms under emulation, and a start of the guest ten seconds, on an idle machine.
-/// Beside a second city and a browser on two cores, a start takes about 90 s.
+/// Timeout for the next record. On an idle machine a record takes some 20 ms under emulation, and a boot ten
+/// seconds. Beside a second city and a browser on two cores, a boot takes about 90 s.
 const NEXT_WITHIN: Duration = Duration::from_secs(240);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Of a run's signature. A shorter one is the rest of a line that was cut.
+/// Length of a run's signature. A shorter one comes from a truncated line.
 const SIGNATURE_BYTES: usize = 8;
 
-/// What the guest has printed.
+/// The records that the guest has reported as durable.
 #[derive(Debug, Clone, Default)]
 pub struct Acknowledged {
-    /// Number and run.
+    /// Each record's number and run.
     pub records: BTreeSet<(u64, String)>,
     /// Each run, with the last number that it found on the disk.
     pub runs: BTreeMap<String, u64>,
@@ -37,7 +37,7 @@ pub struct Acknowledged {
     pub times: Vec<Instant>,
 }
 
-/// What is wrong with a disk.
+/// The differences between a disk and the acknowledged records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Damage {
     /// Records that were acknowledged and are not there.
@@ -59,7 +59,7 @@ impl Acknowledged {
         }
     }
 
-    /// `disk` is the records' area, read after these were acknowledged.
+    /// Compares the acknowledged records with `disk`, the records' area as read after their acknowledgement.
     pub fn compare(&self, disk: &[u8]) -> Damage {
         let disk = String::from_utf8_lossy(disk);
         let lines = disk.lines().filter_map(|line| line.rsplit('\0').next()?.split_once(' '));
@@ -74,7 +74,7 @@ impl Acknowledged {
         Damage { lost: lost.count() as u64, late: late.count() as u64 }
     }
 
-    /// The longest time without a new record, of those that end after the moment.
+    /// The longest gap between two records, among the gaps that end after `since`.
     pub fn longest_pause(&self, since: Instant) -> Option<Duration> {
         self.times.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0].max(since)).max()
     }
@@ -118,7 +118,7 @@ impl RecordWatch {
         lock(&self.0).records.len()
     }
 
-    /// Waits for so many further records.
+    /// Waits for `further` more records.
     pub fn wait_for(&self, further: usize) -> Result<()> {
         let before = self.count();
         for count in before..before + further {
@@ -151,7 +151,7 @@ impl Logs {
     }
 }
 
-/// Bytes of the copy that a server has of an open volume, read from the copy itself and not through its head.
+/// Reads from a server's replica of an open volume directly, bypassing the head.
 pub fn read_copy(server: &Server, volume: &str, area: (u64, u64)) -> Result<Vec<u8>> {
     let (offset, size) = area;
     let dir = format!("/run/scp/volumes/{volume}");

@@ -22,7 +22,7 @@ use crate::{
     processes::{self, Inside},
 };
 
-/// Where runs are kept: not under a home directory, because QEMU runs as a user that may not look there.
+/// The directory of all runs. It is outside home directories, which QEMU's user cannot access.
 pub fn runs_dir() -> PathBuf {
     PathBuf::from("/var/tmp/scp-servers")
 }
@@ -37,8 +37,8 @@ pub struct Run {
     pub dir: PathBuf,
 }
 
-/// What [`Reaper`] runs. It ignores the signals of a closing terminal; it is told `keep`, or reads the
-/// end of file when the owner is gone, however it went. Processes are found as [`Inside`] finds them.
+/// The script of [`Reaper`]. It ignores a closing terminal's signals, and reads either `keep` or, once the
+/// owner has exited in any way, EOF. It finds processes as [`Inside`] does.
 const REAPER: &str = r#"
 trap '' HUP INT QUIT TERM
 read -r word
@@ -79,7 +79,7 @@ for ns in $(ip netns list | cut -d' ' -f1 | grep "^scp-$1-"); do ip netns delete
 rm -rf "$2"
 "#;
 
-/// The process that cleans up after an owner that could not.
+/// The process that cleans up a run if its owner exits without doing so.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     child: Child,
@@ -102,7 +102,7 @@ impl Reaper {
         Ok(Self { child, pipe })
     }
 
-    /// The owner has cleaned up itself, or wants all kept.
+    /// Ends the reaper without a cleanup, because the owner has done it or keeps the run.
     pub(crate) fn dismiss(mut self) -> Result<()> {
         self.pipe.write_all(b"keep\n").context("the shell that cleans up is gone")?;
         self.child.wait().context("the shell that cleans up does not end")?;
@@ -115,12 +115,12 @@ impl Run {
     pub(crate) fn begin() -> Result<(Self, Reaper)> {
         let owner = std::process::id();
         let began = processes::began(owner).context("/proc/self cannot be read")?;
-        // The owner is on record before the run has its name: another owner's sweep never meets a run
-        // that belongs to nobody.
+        // Record the owner before the directory gets its final name, so that a concurrent sweep never sees a
+        // run without an owner.
         let nameless = runs_dir().join(format!(".new-{owner}-{:?}", std::thread::current().id()));
         fs::create_dir_all(&nameless).context("the runs' directory cannot be made")?;
         write(&nameless.join("owner"), &format!("{owner} {began}"))?;
-        // Short, because it is part of names; unique, because a rename onto a run fails.
+        // The id is short because it is part of other names. It is unique because renaming onto an existing run fails.
         let taken =
             |number: &u32| fs::rename(&nameless, runs_dir().join(format!("{owner:x}{number}"))).is_err();
         let number =
@@ -135,7 +135,7 @@ impl Run {
         format!("scp-{}-{name}", self.id)
     }
 
-    /// Marks it as one that outlives its owner.
+    /// Marks the run as outliving its owner.
     pub(crate) fn mark_kept(&self) -> Result<()> {
         write(&self.dir.join("kept"), "")
     }
@@ -144,7 +144,7 @@ impl Run {
         self.dir.join("kept").exists()
     }
 
-    /// Whether the program that built it still runs.
+    /// Whether the process that created the run is still alive.
     fn is_owned(&self) -> bool {
         read_process(&self.dir.join("owner")).is_some()
     }
@@ -171,7 +171,7 @@ impl Run {
         Ok(())
     }
 
-    /// Kills everything in its namespaces, removes them and its disks.
+    /// Kills all processes in the run's namespaces, and removes the namespaces and the disks.
     pub fn end(&self) -> Result<()> {
         let list = command::output(Command::new("ip").args(["netns", "list"]))?;
         let prefix = self.namespace("");
@@ -183,7 +183,7 @@ impl Run {
                 Inside::new(inode, read_process(&server.join("anchor"))).kill()?;
             }
             let deleted = command::run(Command::new("ip").args(["netns", "delete", name]));
-            // Its reaper, or another sweep, may have been faster.
+            // The reaper, or another sweep, may have removed the namespace already.
             if Path::new("/run/netns").join(name).exists() {
                 deleted?;
             }

@@ -20,15 +20,14 @@ use crate::{
     system,
 };
 
-/// Directories of a server that are its own: on its disks, seen inside at their usual place.
+/// A server's private directories. They are stored on its disks, and mounted at their usual paths.
 const OWN_DIRS: [&str; 4] = ["/var/lib/scp", "/var/lib/libvirt", "/var/log/libvirt", "/var/cache/libvirt"];
 
-/// Makes the mount namespace what it is, says so, and holds it. `$1`: the disks, `$2`: the name.
+/// Script that sets up the mount namespace, reports readiness, and holds it open. `$1`: the disks, `$2`: the name.
 ///
-/// /sys is remounted because a sysfs shows the network namespace of whoever mounted it; the cgroup
-/// mounts below it are carried over. /dev/kvm gets the owner that udev gives it on a real server: with
-/// root's alone libvirt, which asks QEMU's features as QEMU's user, finds its answers outdated every time
-/// and takes half a minute to define a machine.
+/// /sys is remounted, because a sysfs shows the network namespace of the process that mounted it; the cgroup mounts
+/// below it are carried over. /dev/kvm gets the owner that udev gives it on a real server. Otherwise libvirt, which
+/// probes QEMU as QEMU's user, always finds its cache outdated, and takes half a minute to define a VM.
 const ANCHOR: &str = r#"
 set -eu
 disks=$1 name=$2
@@ -52,8 +51,8 @@ exec >/dev/null 2>&1
 exec sleep infinity
 "#;
 
-/// What a kernel that has no power forgets, of what a server does to its own network: further links, addresses that it
-/// answers for, rules for routes. Its cable and address are the machine's, packet filters those of whoever tests with them.
+/// Script that removes the network state which a power cut would lose: added links, addresses and routing
+/// rules. The server's own link and address stay, and so do packet filters, which belong to the test.
 const FORGET: &str = r#"
 for link in $(ip -o link show | cut -d' ' -f2 | cut -d: -f1 | cut -d@ -f1); do
     case $link in lo | eth0) ;; *) ip link delete "$link" 2>/dev/null ;; esac
@@ -65,7 +64,7 @@ ip rule add priority 32766 lookup main
 ip rule add priority 32767 lookup default
 "#;
 
-/// Unclosed connections keep a namespace for minutes after its last process, and its tunnels would keep their numbers on the server.
+/// Script that deletes tunnels. Unclosed connections keep a namespace for minutes, and its tunnels would block their ids.
 const FORGET_TUNNELS: &str = r#"
 for link in $(ip -o link show type vxlan | cut -d' ' -f2 | cut -d: -f1 | cut -d@ -f1); do ip link delete "$link"; done
 "#;
@@ -74,14 +73,14 @@ for link in $(ip -o link show type vxlan | cut -d' ' -f2 | cut -d: -f1 | cut -d@
 #[derive(Debug)]
 pub struct Server {
     pub name: String,
-    /// Its address on the servers' network.
+    /// The server's address on the shared network.
     pub address: String,
     namespace: String,
     /// Inode of the network namespace.
     inode: u64,
     disks: PathBuf,
     libvirt: bool,
-    /// What was started here and is to be waited for when it dies.
+    /// Child processes started on the server, which must be reaped when it is killed.
     children: Vec<Child>,
 }
 
@@ -102,7 +101,7 @@ impl Server {
         })
     }
 
-    /// The network namespace, to be entered.
+    /// Path of the server's network namespace.
     pub fn network(&self) -> PathBuf {
         Path::new("/run/netns").join(&self.namespace)
     }
@@ -112,12 +111,12 @@ impl Server {
         self.inode
     }
 
-    /// Where a file of the server's `/var/lib/scp` is outside.
+    /// The host directory that holds the server's files, such as its `/var/lib/scp`.
     pub fn disks(&self) -> &Path {
         &self.disks
     }
 
-    /// Switches it on: namespaces, then the daemons.
+    /// Switches the server on: creates its namespaces, then starts the daemons.
     pub fn start(&mut self) -> Result<()> {
         if self.anchor().is_some() {
             bail!("server {} is on already", self.name);
@@ -139,7 +138,7 @@ impl Server {
         for dir in OWN_DIRS {
             let own = self.disks.join(dir.trim_start_matches('/'));
             fs::create_dir_all(&own).with_context(|| format!("{} cannot be made", own.display()))?;
-            // The place to mount it on; a real node's directory stays what it is.
+            // Create the mount point on the host. A real node's existing directory is left unchanged.
             fs::create_dir_all(dir).with_context(|| format!("{dir} cannot be made"))?;
         }
         if self.libvirt {
@@ -176,7 +175,7 @@ impl Server {
         run::write(&self.disks.join("anchor"), &format!("{pid} {began}"))
     }
 
-    /// Pid of what holds the namespaces; none when the server is off.
+    /// Pid of the process that holds the namespaces; `None` if the server is off.
     fn anchor(&self) -> Option<u32> {
         // A killed anchor stays a zombie, without namespaces, if another `Server` of this process started it.
         run::read_process(&self.disks.join("anchor"))
@@ -187,13 +186,13 @@ impl Server {
         self.anchor().is_some()
     }
 
-    /// A path of the server as seen from outside; only while it is on.
+    /// Translates a path on the server to a path on the host. Works only while the server is on.
     pub fn path(&self, inside: &str) -> Result<PathBuf> {
         let anchor = self.anchor().with_context(|| format!("server {} is off", self.name))?;
         Ok(PathBuf::from(format!("/proc/{anchor}/root{inside}")))
     }
 
-    /// A command that will run on the server, beginning in its root.
+    /// Builds a command that runs on the server, in its root directory.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Result<Command> {
         let anchor = self.anchor().with_context(|| format!("server {} is off", self.name))?;
         let mut command = Command::new("nsenter");
@@ -202,8 +201,8 @@ impl Server {
         Ok(command)
     }
 
-    /// Starts a daemon on the server; what it says goes to `NAME.log` on its disks. It lives in its own
-    /// process group, so a Ctrl-C for us does not reach it, and until it ends or is killed.
+    /// Starts a daemon on the server, with its output in `NAME.log` on the server's disks. It has its own
+    /// process group, so our Ctrl-C does not reach it.
     pub fn spawn(&mut self, name: &str, command: &mut Command) -> Result<u32> {
         let path = self.disks.join(format!("{name}.log"));
         let log = fs::File::options().create(true).append(true).open(&path);
@@ -224,29 +223,29 @@ impl Server {
         Inside::new(self.inode, self.anchor())
     }
 
-    /// Everything that runs on it, also in network namespaces that were made there.
+    /// Lists all processes of the server, including those in nested network namespaces.
     pub fn pids(&self) -> Result<Vec<u32>> {
         self.inside().pids()
     }
 
-    /// Sends SIGSTOP to every process on it.
+    /// Sends SIGSTOP to every process of the server.
     pub fn stop_processes(&self) -> Result<()> {
         self.inside().signal(Signal::STOP)
     }
 
-    /// A power cut: SIGKILL for every process on it, and its kernel answers no more. Says how many there were.
+    /// Simulates a power cut: kills every process of the server, and silences its kernel. Returns the number killed.
     pub fn kill_everything(&mut self) -> Result<usize> {
         self.set_cable(false)?;
         let (inside, nested) = (self.inside(), self.nested_networks());
         if self.has_own_disk() {
-            // Without power, no process sees the disk fail.
+            // Stop all processes first: in a real power cut, none would see the disk fail.
             inside.signal(Signal::STOP)?;
             self.kill_drive()?;
         }
         let killed = inside.kill()?;
         drop(inside);
         for mut child in self.children.drain(..) {
-            // One that was on its way into the namespace was not found there.
+            // Kill children directly too, because one that was still entering the namespace was not found there.
             child.kill().context("a process of the server cannot be killed")?;
             child.wait().context("a killed process cannot be waited for")?;
         }
@@ -254,20 +253,20 @@ impl Server {
         run_command(Command::new("nsenter").args([&network, "sh", "-c", FORGET]))?;
         for namespace in nested {
             let network = format!("--net=/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
-            // The name may have had no namespace behind it yet.
+            // Ignore a failure: the name may not be bound to a namespace yet.
             let _ = run_command(Command::new("nsenter").args([&network, "sh", "-c", FORGET_TUNNELS]));
         }
         Ok(killed)
     }
 
-    /// The named network namespaces that were made on it.
+    /// Opens the named network namespaces that were created on the server.
     fn nested_networks(&self) -> Vec<fs::File> {
         let names = self.path("/run/netns").into_iter().flat_map(fs::read_dir).flatten().flatten();
         names.filter_map(|name| fs::File::open(name.path()).ok()).collect()
     }
 
-    /// The whole server stands still, or goes on: every process on it, virtual machines too, and its kernel opens no
-    /// connections.
+    /// Freezes or resumes the whole server. While it is frozen, all its processes and VMs are stopped, and
+    /// its kernel opens no connections.
     pub fn set_frozen(&self, frozen: bool) -> Result<()> {
         let rules = match frozen {
             true => {
@@ -280,13 +279,13 @@ impl Server {
         self.inside().signal(if frozen { Signal::STOP } else { Signal::CONT })
     }
 
-    /// Gives it another address, as a new network would. What runs there is not told.
+    /// Changes the server's address, as a new network would, without notifying its processes.
     pub fn set_address(&mut self, address: &str) -> Result<()> {
         let change = |verb, address: &str| {
             let words = ["-n", &self.namespace, "address", verb, &format!("{address}/24"), "dev", "eth0"];
             run_command(Command::new("ip").args(words))
         };
-        // In this order: a second address of the same range goes with the first.
+        // Delete the old address first, because deleting it also removes secondary addresses in its range.
         change("delete", &self.address)?;
         change("add", address)?;
         self.address = address.into();

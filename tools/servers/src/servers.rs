@@ -11,15 +11,15 @@ use crate::{
     server::Server,
 };
 
-/// How many servers fit: addresses run from .11 on in one /24.
+/// Maximum number of servers. Their addresses start at .11 in one /24.
 const COUNT_MAX: usize = 200;
 const FIRST_ADDRESS: usize = 11;
 
-/// What to build.
+/// The options for building a set of servers.
 #[derive(Debug, Clone)]
 pub struct Options {
     pub count: usize,
-    /// Whether each gets its own libvirt.
+    /// Whether each server gets its own libvirt.
     pub libvirt: bool,
 }
 
@@ -39,7 +39,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Removes what dead owners left, then makes the network and the servers.
+    /// Cleans up abandoned runs, then creates the network and the servers.
     pub fn build(options: &Options) -> Result<Self> {
         if options.count == 0 || options.count > COUNT_MAX {
             bail!("{} servers were asked for; 1 to {COUNT_MAX} can be built", options.count);
@@ -65,7 +65,7 @@ impl Servers {
         Ok(built)
     }
 
-    /// A kept run.
+    /// Reopens a run that was kept.
     pub fn open(run: Run) -> Result<Self> {
         Ok(Self { servers: read_table(&run)?, run, reaper: None })
     }
@@ -77,7 +77,7 @@ impl Servers {
         found.with_context(|| format!("there is no server {name}; there are {}", known.join(", ")))
     }
 
-    /// Puts a machine on their network that is none of them.
+    /// Adds a machine that is not a server, such as a client, to the network.
     pub fn outsider(&self, name: &str, address: &str) -> Result<Outsider> {
         Outsider::new(&self.run, name, address)
     }
@@ -116,7 +116,7 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        // Without a reaper they were kept, ended, or opened by someone who does not own them.
+        // Without a reaper, the servers were kept, have already ended, or are not owned by this handle.
         if self.reaper.is_some()
             && let Err(error) = self.take_down()
         {
@@ -129,7 +129,7 @@ fn ip(args: &[&str]) -> Result<()> {
     command::run(Command::new("ip").args(args))
 }
 
-/// A namespace with an address, joined to the bridge.
+/// Creates a network namespace with an address, and connects it to the bridge.
 pub(crate) fn connect(run: &Run, name: &str, address: &str) -> Result<()> {
     let (network, own) = (run.namespace("net"), run.namespace(name));
     ip(&["netns", "add", &own])?;

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 
 use crate::{Server, run, runs_dir};
 
-/// Names a system for all servers that a process builds.
+/// Environment variable that names the system for all servers that a process builds.
 pub const VARIABLE: &str = "SCP_SERVER_SYSTEM";
 
 /// The start of the anchor's script. It uses `pivot_root`, because the kernel refuses user namespaces below a `chroot`.
@@ -33,7 +33,7 @@ fi
 "#;
 
 impl Server {
-    /// Must be called before the server's first start.
+    /// Gives the server the Debian system in this directory. Must be called before its first start.
     pub fn set_system(&self, debian: &Path) -> Result<()> {
         let own = self.disks().join("system");
         for dir in ["upper", "work", "root"] {

@@ -2,7 +2,7 @@
 
 use scp_servers::{Options, Server, Servers, VmProcess, output, vm_processes};
 
-/// The same machine on every server: only a server that sees none but its own can start it.
+/// The VM has the same UUID on every server, so it starts only if their libvirt instances are isolated.
 const UUID: &str = "6f1d3c1e-9a58-4b8e-8d43-2b6d1c0f7a11";
 
 fn domain() -> String {

@@ -9,7 +9,7 @@ use std::{
 
 use scp_servers::{Options, Run, Servers, output, run, wait_until};
 
-/// Generous: the machine may be loaded; what is waited for takes milliseconds.
+/// Timeout for waits that take milliseconds. It is generous, because the machine may be loaded.
 const SOON: Duration = Duration::from_secs(60);
 
 fn two() -> Servers {
@@ -98,7 +98,7 @@ fn a_power_cut_reaches_a_sandbox_that_is_still_starting() {
     assert!(servers.get("n2").expect("was built").is_on());
 }
 
-/// The drive of the next test: runs as its child only.
+/// Helper that acts as the drive of the next test. It runs only as that test's child process.
 #[test]
 fn a_drive_that_serves_an_image() {
     if std::env::var_os("SCP_SERVERS_DRIVE").is_some() {
@@ -150,7 +150,7 @@ fn servers_reach_each_other_until_the_cable_is_pulled() {
     let n1 = servers.get("n1").expect("was built");
     let hostname = output(&mut n1.command("hostname").expect("is on")).expect("has a name");
     assert_eq!(hostname.trim(), "n1");
-    // ARP answers without any daemon: a neighbour entry with a hardware address is a reached neighbour.
+    // Test reachability by ARP, which needs no daemon: a reached neighbour has an entry with a hardware address.
     let reaches = |server: &scp_servers::Server| {
         let script = format!("exec 3<>/dev/udp/{address}/9 && echo >&3; ip neigh show {address}");
         let seen = output(server.command("bash").expect("is on").args(["-c", &script])).unwrap_or_default();
@@ -164,7 +164,7 @@ fn servers_reach_each_other_until_the_cable_is_pulled() {
     assert!(wait_until(SOON, || reaches(n1).then_some(())).is_some(), "n2 is reached again");
 }
 
-/// The owner of the next test: runs as its child only.
+/// Helper that acts as the run's owner in the next test. It runs only as that test's child process.
 #[test]
 fn an_owner_that_waits_to_be_killed() {
     if std::env::var_os("SCP_SERVERS_OWNER").is_none() {

@@ -41,10 +41,10 @@ const DELAY_MS: &str = "disk.delay-ms";
 const DRIVE_COMMAND: &str = "disk.command";
 const DRIVE_PID: &str = "disk.pid";
 
-/// The script's input is the FUSE connection.
+/// Script that mounts the drive. Its stdin is the FUSE connection.
 const MOUNT_DRIVE: &str = "touch /run/disk && mount --internal-only --no-canonicalize -t fuse.scp-disk \
                            -o fd=0,rootmode=100000,user_id=0,group_id=0,allow_other scp-disk /run/disk";
-/// A loop device that is detached while it is mounted disappears with its last mount.
+/// Script that mounts the data. It detaches the mounted loop device, which then disappears with its last mount.
 const MOUNT_DATA: &str = r#"
 device=$(losetup --find --show /run/disk) || exit
 trap 'losetup --detach "$device"' EXIT
@@ -64,8 +64,8 @@ impl Server {
         self.disks().join(DRIVE_COMMAND).exists()
     }
 
-    /// Returns the drive. The drive runs in the switch's network namespace, so it ends with the run and is no process of the
-    /// server. It has the highest priority, because a real drive needs no processor.
+    /// Mounts the disk, and returns the drive's process. That runs in the switch's network namespace, so it ends with
+    /// the run and does not belong to the server. It has the highest priority, because a real drive needs no processor.
     pub(crate) fn mount_own_disk(&self) -> Result<Child> {
         let connection = File::options().read(true).write(true).open("/dev/fuse");
         let connection = connection.context("/dev/fuse cannot be opened")?;
@@ -89,7 +89,7 @@ impl Server {
         Ok(drive)
     }
 
-    /// Returns when nothing can reach the image any more.
+    /// Kills the drive, and waits until no write can reach the image.
     pub(crate) fn kill_drive(&self) -> Result<()> {
         let Some(pid) = run::read_process(&self.disks().join(DRIVE_PID)) else { return Ok(()) };
         // The drive may be ending already.

@@ -50,12 +50,12 @@ pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
 /// The benchmarks that run the node's binary.
 const WITH_SCPD: [&str; 3] = ["kv", "memory", "router"];
 
-/// The node to measure: another one, or as it is shipped.
+/// Returns the `scpd` to measure: an explicitly given binary, or the release build.
 fn scpd() -> Result<PathBuf> {
     std::env::var_os("SCP_BENCH_SCPD").map_or_else(cargo::build_release_scpd, |scpd| Ok(scpd.into()))
 }
 
-/// What a benchmark needs beside the workspace: its peer.
+/// Returns the installation steps for the software that a benchmark is compared with.
 fn beside(bench: &str) -> &'static [Step] {
     match bench {
         "gossip" => &[Step::BesideSerf],
@@ -67,7 +67,7 @@ fn beside(bench: &str) -> &'static [Step] {
     }
 }
 
-/// What is measured beside a peer, by name: on the disk, where there are several regimes.
+/// Collects the ratios against other software, by name. Of several regimes, only `disk` counts.
 fn ratios(measures: &[Value]) -> Value {
     let beside = measures.iter().filter(|measure| {
         measure["unit"].as_str().is_some_and(|unit| unit.starts_with("times "))
@@ -95,7 +95,7 @@ fn benches(metadata: &Value) -> Vec<(String, String)> {
     found
 }
 
-/// Compiles and runs one, in an environment `with` more, and returns what it measured.
+/// Compiles and runs a benchmark with the extra environment variables `with`, and returns its measurements.
 pub fn run(package: &str, bench: &str, with: &[(&str, &OsStr)]) -> Result<Vec<Value>> {
     let mut command = cargo(&["bench", "--quiet", "--locked", "--package", package, "--bench", bench]);
     command.envs(with.iter().copied());

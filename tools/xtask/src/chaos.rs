@@ -16,7 +16,7 @@ use scp_acceptance::{
 
 use crate::args::Chaos;
 
-/// The simulator plays these faults with every seed, so on real servers once a night is enough.
+/// Scenarios whose faults the simulator covers with every seed, so they run on real servers only nightly.
 const SIMULATED: [&str; 13] = [
     "asymmetric-partition",
     "clocks",
@@ -46,7 +46,7 @@ const SLOW: [&str; 8] = [
     "disk-full",
 ];
 
-/// The short run of the others, which belongs to the tests.
+/// Runs the short form of the scenarios that are neither simulated nor slow, as part of the regular tests.
 pub fn smoke() -> Result<()> {
     let known = scenarios(SCENARIOS)?.into_iter().map(|(name, _)| name);
     let names =
@@ -54,12 +54,12 @@ pub fn smoke() -> Result<()> {
     chaos(&Chaos { short: true, json: false, names })
 }
 
-/// What the tests leave out.
+/// Runs the short form of the scenarios in `SIMULATED`, which the regular tests omit.
 pub fn simulated() -> Result<()> {
     chaos(&Chaos { short: true, json: false, names: SIMULATED.map(str::to_owned).to_vec() })
 }
 
-/// Those whose short form leaves faults out.
+/// Runs in full the slow scenarios, and those whose short form omits faults.
 pub fn long() -> Result<()> {
     chaos(&Chaos {
         short: false,
@@ -72,12 +72,12 @@ pub fn long() -> Result<()> {
     })
 }
 
-/// Plays the named scenarios, or all there are.
+/// Runs the named scenarios, or all.
 pub fn chaos(options: &Chaos) -> Result<()> {
     play(SCENARIOS, options, None)
 }
 
-/// The same with those of another folder, and with the released programs where they need them.
+/// Runs scenarios from `folder`, with the released binaries for those that need them.
 pub fn play(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Result<()> {
     packages::install(&[Step::Build, Step::Servers])?;
     let guest = guest::image()?;
@@ -104,7 +104,7 @@ pub fn play(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Resul
     for name in names {
         command.arg(cargo::root().join(folder).join(format!("{name}.toml")));
     }
-    // Reports for people are on stderr.
+    // Pass stderr through, because it has the human-readable reports.
     command.stdin(Stdio::null()).stderr(Stdio::inherit());
     command.stdout(if options.json { Stdio::inherit() } else { Stdio::piped() });
     let done = command.output().context("scp-chaos cannot be started")?;
@@ -116,7 +116,7 @@ pub fn play(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Resul
 
 const SCENARIOS: &str = "chaos/scenarios";
 
-/// All of a folder by name, each with what it says that it tries.
+/// Lists the scenarios in a folder, with their names and descriptions.
 pub fn scenarios(folder: &str) -> Result<Vec<(String, String)>> {
     let entries =
         fs::read_dir(cargo::root().join(folder)).with_context(|| format!("{folder} is not there"))?;

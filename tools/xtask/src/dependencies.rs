@@ -14,6 +14,6 @@ pub fn check() -> Result<()> {
         progress!("installing {CARGO_DENY}; this takes some minutes");
         cargo::run(&mut cargo(&["install", "--locked", CARGO_DENY]))?;
     }
-    // Not `advisories`: their database is fetched from the internet.
+    // Skip `advisories`, whose database is fetched from the internet.
     cargo::run(&mut cargo(&["deny", "--locked", "check", "licenses", "bans", "sources"]))
 }

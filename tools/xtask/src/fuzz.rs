@@ -13,7 +13,7 @@ use scp_acceptance::{
     progress,
 };
 
-/// What cargo-fuzz passes, less what only nightly takes.
+/// The compiler flags of cargo-fuzz, without those that need a nightly compiler.
 const RUSTFLAGS: &str = "-Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
@@ -21,7 +21,7 @@ const RUSTFLAGS: &str = "-Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-trace-compares \
     -Ccodegen-units=1 --cfg=fuzzing";
 
-/// Given explicitly, so that the flags reach our crates and not the build scripts.
+/// The target triple. It is passed explicitly, so that the flags apply to our crates and not to build scripts.
 const TRIPLE: &str = "x86_64-unknown-linux-gnu";
 
 /// Runs each target for that long; corpora are kept beside other build products and grow from run to
@@ -72,7 +72,7 @@ fn run_target(name: &str, dir: &std::path::Path, seconds: u64) -> Result<()> {
         .arg(&corpus)
         .arg(format!("-max_total_time={seconds}"))
         .arg(format!("-artifact_prefix={}/", artifacts.display()))
-        // A decoder that takes a second for one small input, or half a gigabyte, is broken too.
+        // Treat excessive time or memory for one small input as a failure too.
         .args(["-timeout=10", "-rss_limit_mb=1024", "-print_final_stats=1"])
         .output()
         .with_context(|| format!("{} cannot be started", program.display()))?;

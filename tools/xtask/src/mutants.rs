@@ -9,7 +9,7 @@ use scp_acceptance::{
     progress,
 };
 
-/// Seeds for one bug before it counts as not found.
+/// Maximum number of seeds tried before a bug counts as undetected.
 const SEEDS_MAX: &str = "300";
 
 pub fn mutants(json: bool) -> Result<()> {

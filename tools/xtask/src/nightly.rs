@@ -11,12 +11,12 @@ use scp_acceptance::{
 
 use crate::{args::Chaos, chaos, test};
 
-/// Where they lie.
+/// Directory of the nightly scenarios.
 const SCENARIOS: &str = "chaos/nightly";
-/// The one that is a table of `cli/tests/inputs`.
+/// Name of the scenario that is a table in `cli/tests/inputs`.
 const LARGE: &str = "large";
 
-/// Runs the named steps and scenarios; or all, after the steps that the tests leave for the night.
+/// Runs the named steps and scenarios. Without names, runs all nightly steps and then all scenarios.
 pub fn nightly(options: &Chaos) -> Result<()> {
     let (is_all, mut scenarios) = (options.names.is_empty(), options.clone());
     let is_step = |name: &mut String| test::nightly_steps().any(|step| step == name.as_str());
@@ -45,7 +45,7 @@ fn large() -> Result<()> {
     cargo::run(command.args(["--", "--test-threads=1", "--nocapture"]).env("SCP_TIMED_TABLES", "1"))
 }
 
-/// Says which there are, and what they try.
+/// Prints the available scenarios with their descriptions.
 pub fn list() -> Result<()> {
     for (name, about) in chaos::scenarios(SCENARIOS)? {
         println!("{name}: {about}");

@@ -32,7 +32,7 @@ pub fn nightly_steps() -> impl Iterator<Item = &'static str> {
     NIGHTLY.iter().map(|(name, _)| *name)
 }
 
-/// Runs the steps of these names, or all but those of the night.
+/// Runs the named steps, or all except the nightly ones.
 pub fn test(names: &[String]) -> Result<()> {
     let named =
         STEPS.iter().chain([&QUICK]).chain(NIGHTLY).filter(|(name, _)| names.iter().any(|it| it == name));
@@ -40,7 +40,7 @@ pub fn test(names: &[String]) -> Result<()> {
     run(&steps)
 }
 
-/// What is left for the night.
+/// Runs the nightly steps.
 pub fn nightly() -> Result<()> {
     run(&NIGHTLY.iter().collect::<Vec<_>>())
 }
@@ -49,7 +49,7 @@ fn run(steps: &[&TestStep]) -> Result<()> {
     let has_cities = steps.iter().any(|step| step.0 != QUICK.0);
     if has_cities {
         packages::install(&[Step::Build, Step::Browser, Step::Guest, Step::Runtimes, Step::Servers])?;
-        // What an earlier run, broken off, may have kept.
+        // End any cities that an interrupted run has kept.
         demo::end_all()?;
     }
     let (first, later): (Vec<&TestStep>, Vec<_>) = steps.iter().partition(|step| ALONE.contains(&step.0));

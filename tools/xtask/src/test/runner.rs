@@ -13,16 +13,16 @@ use anyhow::{Context, Result};
 
 use crate::verify;
 
-/// So many of the slowest tests are listed at the end.
+/// Number of slowest tests that are listed at the end.
 const SLOWEST: usize = 10;
 
 /// The seconds and the name of each test that has passed.
 static TIMES: Mutex<Vec<(f64, String)>> = Mutex::new(Vec::new());
 
-/// The step `lints` follows, and can start beside the tests once they are compiled.
+/// Whether the step `lints` follows. It can then start beside the tests, once they are compiled.
 pub static ARE_LINTS_DUE: AtomicBool = AtomicBool::new(false);
 
-/// What ran, and how it ended.
+/// The numbers of passed and failed tests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     pub passed: usize,
@@ -39,7 +39,7 @@ impl Counts {
         self.failed += other.failed;
     }
 
-    /// From a line that a test runner prints at its end; none for any other line.
+    /// Parses a test runner's summary line; `None` for any other line.
     fn of_summary(line: &str) -> Option<Self> {
         let summary = line.split_once("tests run:").map(|(_, summary)| summary);
         let summary = summary.or_else(|| line.strip_prefix("test result:"))?;
@@ -47,18 +47,18 @@ impl Counts {
             let before = summary.split([',', ';', '.']).find_map(|part| part.trim().strip_suffix(word));
             before.and_then(|number| number.split('(').next()?.trim().parse().ok()).unwrap_or(0)
         };
-        // nextest counts a test that timed out apart.
+        // nextest counts timeouts separately from failures.
         Some(Self { passed: passed_of(summary), failed: number(" failed") + number(" timed out") })
     }
 }
 
-/// `12 passed`, also as `12 passed (1 slow)`.
+/// Parses the count from `12 passed` or `12 passed (1 slow)`.
 fn passed_of(summary: &str) -> usize {
     let before = summary.split_once(" passed").map_or("", |(before, _)| before);
     before.rsplit(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// What nextest tells of a test, and whether it passed: `PASS [   2.043s] (346/868) scp-drivers::images a_chunk`.
+/// Parses time, name and success from a nextest line: `PASS [   2.043s] (346/868) scp-drivers::images a_chunk`.
 fn time_of(line: &str) -> Option<(f64, &str, bool)> {
     let (how, rest) = line.trim().split_once(" [")?;
     let (seconds, rest) = rest.split_once("s] ")?;
@@ -81,7 +81,7 @@ pub fn time_line(seconds: f64, name: &str) -> String {
     format!("{seconds:9.1} s  {name}\n")
 }
 
-/// A test runner that ended badly, with what it counted, and the tests that failed.
+/// The error of a failed test runner, with its counts and the failed tests.
 #[derive(Debug)]
 pub struct Failed(pub Counts, Vec<Failure>);
 
@@ -103,9 +103,9 @@ impl std::fmt::Display for Failed {
 
 impl std::error::Error for Failed {}
 
-/// Runs a test runner, passes on what it says, and counts.
+/// Runs a test runner, forwards its output, and counts the results.
 pub fn run_counted(command: &mut Command) -> Result<Counts> {
-    // Both of its streams into one pipe: the runners disagree on which of them the summary belongs.
+    // Merge stdout and stderr, because the runners print their summaries to different streams.
     let (reader, writer) = std::io::pipe().context("a pipe cannot be made")?;
     let errors = writer.try_clone().context("a pipe cannot be shared")?;
     let mut child = command
@@ -114,7 +114,7 @@ pub fn run_counted(command: &mut Command) -> Result<Counts> {
         .stderr(errors)
         .spawn()
         .context("cargo cannot be started")?;
-    // The command holds the pipe's other end too; without this the end would never be read.
+    // Drop the command's copies of the pipe's write end, or the reader would never see EOF.
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let (mut counts, mut bad, mut is_in_failure) = (Counts::default(), Vec::<Failure>::new(), false);
     for line in BufReader::new(reader).split(b'\n') {
@@ -125,7 +125,7 @@ pub fn run_counted(command: &mut Command) -> Result<Counts> {
             if ARE_LINTS_DUE.swap(false, Relaxed) {
                 verify::lints::start_when_idle();
             }
-            // A failed test is named once more at the end.
+            // Ignore the repetition of a failed test in the final summary.
             is_in_failure = !has_passed && !bad.iter().any(|it| it.name == name);
             if has_passed {
                 took(seconds, name);

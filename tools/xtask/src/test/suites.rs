@@ -47,7 +47,7 @@ pub fn tests() -> Result<Counts> {
     for test in tunnels::KERNEL_TESTS {
         match has_nextest {
             true => command.args(["--skip", test]),
-            // Our own harnesses would take a separate word for a filter.
+            // Pass one argument, because our own harnesses would mistake a separate value for a filter.
             false => command.arg(format!("--skip={test}")),
         };
     }
@@ -90,7 +90,7 @@ pub fn slow_tables() -> Result<Counts> {
     run_counted(command.env("SCP_SLOW_TABLES", "1").env("SCP_GUEST_IMAGE", guest::image()?))
 }
 
-/// The property that `tests` tries on 256 histories.
+/// Tests the data residency property on 100,000 histories; the step `tests` tries only 256.
 pub fn residency() -> Result<Counts> {
     let mut command =
         cargo(&["test", "--locked", "--profile", "sim", "--package", "scp-state", "--test", "law"]);

@@ -3,10 +3,10 @@
 use super::{Findings, tree::Tree};
 use crate::args;
 
-/// What every decision has.
+/// The sections that every decision record must have.
 const SECTIONS: [&str; 4] = ["## Context", "## Decision", "## Consequences", "## Alternatives"];
 
-/// docs/decisions/NNNN-title.md: numbered without a gap, each with all its sections.
+/// Checks that the files docs/decisions/NNNN-title.md are numbered without gaps, and have all sections.
 pub fn decisions_are_numbered_and_whole(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     let decisions =
@@ -31,7 +31,7 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| rest.split(')').next())
 }
 
-/// Links between documents lead to files, and every document under docs/ is linked from somewhere.
+/// Checks that links between documents resolve, and that every document under docs/ is linked from somewhere.
 pub fn links_lead_somewhere(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     let mut reached = Vec::new();
@@ -56,7 +56,7 @@ pub fn links_lead_somewhere(tree: &Tree) -> Findings {
     findings
 }
 
-/// Whether `folder` is the one that `path` lies in, not one further up.
+/// Whether `folder` is the immediate parent of `path`.
 fn is_folder_of(folder: &str, path: &str) -> bool {
     path.rsplit_once('/').is_some_and(|(dir, _)| dir == folder.trim_end_matches('/'))
 }
@@ -75,7 +75,7 @@ fn resolve(from: &str, link: &str) -> String {
     parts.join("/")
 }
 
-/// Every `Invariant:` of docs/guarantees.md names, in backquotes, tests that exist.
+/// Checks that every `Invariant:` of docs/guarantees.md names existing tests, in backquotes.
 pub fn invariants_name_their_tests(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     let Some(file) = tree.files.get("docs/guarantees.md") else {
@@ -97,7 +97,7 @@ pub fn invariants_name_their_tests(tree: &Tree) -> Findings {
     findings
 }
 
-/// Commands of one program in the fenced blocks of a document: each line's words behind its name.
+/// Finds a program's commands in a document's fenced blocks, and returns each one's line and arguments.
 fn commands_in<'a>(text: &'a str, program: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
     let mut fenced = false;
     text.lines().enumerate().filter_map(move |(at, line)| {
@@ -110,7 +110,7 @@ fn commands_in<'a>(text: &'a str, program: &'a str) -> impl Iterator<Item = (usi
     })
 }
 
-/// `cargo xtask X` in a document: X exists, with those words behind it.
+/// Checks that every `cargo xtask` command in a document exists and accepts its arguments.
 pub fn documented_tasks_exist(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     for (path, file) in tree.markdown() {

@@ -9,10 +9,10 @@ use super::{Findings, tree::Tree};
 
 const DIRECTORIES: [&str; 3] =
     ["examples/", "tools/acceptance/openstack/", "tools/acceptance/src/demo/pilots/"];
-/// What the READMEs let a user install there.
+/// Path component of the third-party code that users install in the examples.
 const VENDORED: &str = "/node_modules/";
 const PYTHON_TOOLS: [&str; 2] = ["ruff==0.14.0", "mypy==1.18.2"];
-/// mypy needs the types of these packages.
+/// Requirements file of the packages whose types mypy needs.
 const REQUIREMENTS: &str = "examples/participate/requirements.txt";
 
 pub fn sources_are_clean(tree: &Tree) -> Findings {

@@ -144,7 +144,7 @@ pub fn directions(metadata: &Value) -> Findings {
     packages.iter().flat_map(|package| [wrong_dependencies(package), seeded_bugs(package)].concat()).collect()
 }
 
-/// Ways in which a build could have seeded bugs without the simulator's feature for them.
+/// Finds ways in which a build could contain seeded bugs without the simulator's feature for them.
 fn seeded_bugs(package: &Value) -> Findings {
     let name = package["name"].as_str().unwrap_or_default();
     let dependencies = package["dependencies"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -182,7 +182,7 @@ fn wrong_dependencies(package: &Value) -> Findings {
         )];
     };
     let dependencies = package["dependencies"].as_array().map(Vec::as_slice).unwrap_or_default();
-    // A test may look at its crate from above; what ships may not.
+    // Dev-dependencies may point to higher layers; shipped ones may not.
     let shipped = dependencies.iter().filter(|dependency| dependency["kind"].as_str() != Some("dev"));
     let names = shipped.filter_map(|dependency| dependency["name"].as_str());
     let is_wrong = |used: &&str| match used.starts_with("scp-") {

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use scp_acceptance::cargo::{self, cargo};
 
-/// The kernel may share processors between sessions first, so the session gets the lowest priority too.
+/// Script that runs a command at the lowest priority. It lowers the session's too, as the kernel may schedule by session.
 const WHEN_IDLE: &str =
     r#"{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec setpriv --pdeathsig TERM chrt --idle 0 "$@""#;
 
@@ -20,7 +20,7 @@ fn clippy() -> Command {
     cargo(&["clippy", "--quiet", "--locked", "--workspace", "--all-targets", "--", "--deny", "warnings"])
 }
 
-/// Other cargo commands wait until it has ended.
+/// Starts clippy in the background, at the lowest priority. Other cargo commands wait until it has ended.
 pub fn start_when_idle() {
     let (clippy, mut command) = (clippy(), Command::new("setsid"));
     command.args(["--wait", "sh", "-c", WHEN_IDLE, "sh"]).arg(clippy.get_program()).args(clippy.get_args());
@@ -32,7 +32,7 @@ pub fn start_when_idle() {
         Some(std::thread::spawn(move || command.output()));
 }
 
-/// Waits for the run that was started, or makes one.
+/// Waits for the background run of clippy, or runs it now.
 pub fn check() -> Result<()> {
     let Some(started) = STARTED.lock().unwrap_or_else(PoisonError::into_inner).take() else {
         return cargo::run(&mut clippy()).context("some lints are fixed by `cargo xtask fix`");

@@ -24,7 +24,7 @@ use tree::Tree;
 
 pub use docs::story;
 
-/// What is wrong, each as `path:line: what`.
+/// The problems found, each as `path:line: description`.
 pub type Findings = Vec<String>;
 
 type Check = (&'static str, fn(&Tree) -> Findings);
@@ -46,7 +46,7 @@ const CHECKS: &[Check] = &[
     ("examples", examples::sources_are_clean),
 ];
 
-/// Runs everything.
+/// Runs all checks.
 pub fn verify() -> Result<()> {
     let (sources, lints) = (sources(), lints::check());
     report(
@@ -57,7 +57,7 @@ pub fn verify() -> Result<()> {
     sources.and(lints)
 }
 
-/// Runs everything but clippy.
+/// Runs all checks except clippy.
 pub fn sources() -> Result<()> {
     packages::install(&[Step::Build, Step::Verify])?;
     let mut failed = Vec::new();

@@ -69,7 +69,7 @@ fn string(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
     out.push('"');
 }
 
-/// `r"…"`, `r#"…"#`, or `r#identifier`, from behind the `r`.
+/// Consumes `r"…"`, `r#"…"#`, or the prefix of `r#identifier`, starting after the `r`.
 fn raw(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
     let mut hashes = 0;
     while rest.next_if_eq(&'#').is_some() {
@@ -96,7 +96,7 @@ fn raw(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
     out.push('"');
 }
 
-/// A character literal, or a lifetime, from behind the quote.
+/// Consumes a character literal, starting after the quote. A lifetime is kept.
 fn character(rest: &mut Peekable<Chars<'_>>, out: &mut String) {
     let mut ahead = rest.clone();
     let literal = match ahead.next() {

@@ -6,9 +6,9 @@ use super::{
     tree::{File, Tree},
 };
 
-/// The longest function, in lines of code. What does not fit is two functions.
+/// Maximum length of a function, in lines of code.
 const FUNCTION_LINES_MAX: usize = 70;
-/// The longest file; from [`FILE_LINES_WARN`] on it should be looked at.
+/// Maximum length of a file. Files longer than [`FILE_LINES_WARN`] get a warning.
 const FILE_LINES_MAX: usize = 800;
 const FILE_LINES_WARN: usize = 500;
 
@@ -27,8 +27,8 @@ pub fn functions_are_short(tree: &Tree) -> Findings {
     findings
 }
 
-/// Line, name and length of each function, found by rustfmt's layout: it ends at the first brace that
-/// stands as far in as its beginning.
+/// Returns the line, name and length of each function. Relies on rustfmt's layout: a function ends at the
+/// first closing brace with the indentation of its first line.
 fn functions(file: &File) -> Vec<(usize, String, usize)> {
     let lines: Vec<_> = file.code.lines().collect();
     let mut found = Vec::new();
@@ -124,7 +124,7 @@ fn long_files(tree: &Tree, limit: usize) -> Findings {
         .collect()
 }
 
-/// Every Rust file begins by saying what it is.
+/// Checks that every Rust file begins with a module comment.
 pub fn modules_begin_with_their_doc(tree: &Tree) -> Findings {
     let undocumented = tree.rust().filter(|(_, file)| {
         let first = file.text.lines().find(|line| !line.is_empty() && !line.starts_with("#!["));
@@ -133,7 +133,7 @@ pub fn modules_begin_with_their_doc(tree: &Tree) -> Findings {
     undocumented.map(|(path, _)| format!("{path}:1: begins without a `//!` that says what it is")).collect()
 }
 
-/// Nothing that says "later".
+/// Finds markers of unfinished code, such as `todo!` and ignored tests.
 pub fn nothing_is_unfinished(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     for (path, file) in tree.rust() {
@@ -148,9 +148,9 @@ pub fn nothing_is_unfinished(tree: &Tree) -> Findings {
     findings
 }
 
-/// Where packages come from is each machine's own configuration, never ours.
+/// Checks that no file names a package registry, which each machine configures for itself.
 pub fn no_registry_is_named(tree: &Tree) -> Findings {
-    // In two pieces, so that this file does not name them either.
+    // Each name is split by a zero-width space, so that this file passes the check.
     let registries = ["crates.\u{200b}io", "npmjs.\u{200b}org", "pypi.\u{200b}org", "docker.\u{200b}io"];
     let registries = registries.map(|name| name.replace('\u{200b}', ""));
     let mut findings = Findings::new();
@@ -164,11 +164,11 @@ pub fn no_registry_is_named(tree: &Tree) -> Findings {
     findings
 }
 
-/// Crates that only compute.
+/// The crates without I/O, clock or randomness.
 const PURE: [&str; 4] =
     ["control/model/src/", "control/state/src/", "control/scheduler/src/", "control/agent/src/"];
 
-/// Identifiers that reach for time, chance, the world, or an order that differs from run to run.
+/// Identifiers that bring in time, randomness, I/O, or a nondeterministic order.
 const IMPURE: [(&str, &str); 10] = [
     ("SystemTime", "time comes in with the proposal"),
     ("Instant", "time comes in with the proposal"),
@@ -182,7 +182,7 @@ const IMPURE: [(&str, &str); 10] = [
     ("thread", "nothing runs beside this"),
 ];
 
-/// Pure crates do not name what would make them impure.
+/// Checks that pure crates use none of the impure identifiers.
 pub fn pure_crates_stay_pure(tree: &Tree) -> Findings {
     let mut findings = Findings::new();
     for (path, file) in tree.rust().filter(|(path, _)| PURE.iter().any(|pure| path.starts_with(pure))) {
@@ -195,7 +195,7 @@ pub fn pure_crates_stay_pure(tree: &Tree) -> Findings {
     findings
 }
 
-/// Rust files that no `mod` leads to.
+/// Finds Rust files that no `mod` declaration includes.
 pub fn every_file_is_reached(tree: &Tree) -> Findings {
     let dead = tree.rust().filter(|(path, _)| !is_reached(tree, path));
     dead.map(|(path, _)| format!("{path}:1: no `mod` leads here")).collect()
@@ -205,7 +205,7 @@ fn is_reached(tree: &Tree, path: &str) -> bool {
     let Some((dir, file)) = path.rsplit_once('/') else { return false };
     let folder = dir.rsplit('/').next().unwrap_or_default();
     let is_root = matches!(file, "lib.rs" | "main.rs" | "build.rs");
-    // Each file here is a program of its own for cargo.
+    // Cargo compiles each of these files as a crate root.
     if is_root
         || (file != "mod.rs" && ["tests", "benches", "examples", "bin", "fuzz_targets"].contains(&folder))
     {

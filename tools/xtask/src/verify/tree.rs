@@ -10,16 +10,16 @@ use anyhow::{Context, Result};
 
 use super::rust;
 
-/// Folders that hold nothing of ours.
+/// Folders that contain none of the project's sources.
 const SKIPPED: [&str; 6] = ["target", "node_modules", ".git", "corpus", "artifacts", "coverage"];
-/// What is looked at.
+/// Extensions of the files that are checked.
 const ENDINGS: [&str; 7] = ["rs", "md", "toml", "sh", "yml", "yaml", "json"];
 
 /// Text files by path from the root, with `/` between folders.
 #[derive(Debug, Default)]
 pub struct Tree {
     pub files: BTreeMap<String, File>,
-    /// Paths of everything else: data, and what has no ending.
+    /// Paths of all other files, such as data and files without an extension.
     pub others: BTreeSet<String>,
 }
 

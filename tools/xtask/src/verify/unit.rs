@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 
 use super::Findings;
 
-/// Where it lies, and what it is called on a server.
+/// Path of the unit file, which has the same name on a server.
 pub const PATH: &str = "node/scpd.service";
 const NAME: &str = "scpd.service";
-/// What it starts. Not there where it is verified, so another program stands in.
+/// The program that the unit starts. It is not installed during the check, so another one is substituted.
 const PROGRAM: &str = "/usr/bin/scpd";
 const STAND_IN: &str = "/bin/true";
 
-/// What `systemd-analyze verify` has to say of a unit.
+/// Returns the findings of `systemd-analyze verify` for a unit.
 pub fn complaints(unit: &str) -> Result<Findings> {
     if !unit.lines().any(|line| line.starts_with(&format!("ExecStart={PROGRAM}"))) {
         return Ok(vec![format!("{PATH}:1: does not start {PROGRAM}")]);
@@ -23,7 +23,7 @@ pub fn complaints(unit: &str) -> Result<Findings> {
     let path = dir.join(NAME);
     fs::write(&path, unit.replace(PROGRAM, STAND_IN)).context("the unit cannot be copied")?;
     let mut command = Command::new("systemd-analyze");
-    // The manual is not installed, and other units of this machine are not ours.
+    // Skip the manual page, which is not installed, and the host's other units.
     command.args(["verify", "--man=no", "--recursive-errors=no"]).arg(&path);
     let output = command.output().context("systemd-analyze cannot be started");
     fs::remove_dir_all(&dir).context("the copy of the unit cannot be removed")?;

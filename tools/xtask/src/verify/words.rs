@@ -14,7 +14,7 @@ const REFUSED: [(&str, &str); 8] = [
     ("city cannot agree", "no quorum"),
 ];
 
-/// Decisions are never edited, and these two files list the words.
+/// Exempt paths: decisions are never edited, and the other two files list the refused words.
 const EXEMPT: [&str; 3] = ["docs/decisions/", "docs/glossary.md", "tools/xtask/src/verify/words.rs"];
 
 /// Refused phrases outside of code. Identifiers are not checked: released ones must stay.

@@ -70,6 +70,7 @@ Monitor and troubleshoot:
   support-bundle    Collect the facts that diagnose a city into one archive
 
 Set up a server (as root, on that server):
+  setup             Create, join or restore a city in a browser
   init              Create a city on this server
   join              Make this server a node of a city
   leave             Take this server out of its city
@@ -186,6 +187,14 @@ pub struct Global {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Create, join or restore a city in a browser
+    ///
+    /// Prints a URL, its certificate's fingerprint and a one-time code. On a member of a city it prints the console's URL.
+    ///
+    /// Example:
+    ///   scpctl setup
+    #[command(verbatim_doc_comment)]
+    Setup,
     Init(init::Args),
     Join(join::Args),
     Leave(leave::Args),

@@ -98,6 +98,7 @@ pub fn main() -> u8 {
 
 async fn run(command: Command, app: &App) -> Result<()> {
     match command {
+        Command::Setup => commands::setup::run(app).await,
         Command::Init(args) => init::run(&args, app).await,
         Command::Join(args) => join::run(&args, app).await,
         Command::Leave(args) => leave::run(&args, app).await,

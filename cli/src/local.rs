@@ -5,7 +5,8 @@ use std::{path::Path, time::Duration};
 use bytes::Bytes;
 use scp_client::local::{
     LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalJoin, LocalJoined,
-    LocalLeft, LocalLocate, LocalRebuilt, LocalRecovered, LocalRecovery, LocalStatus, LocalUnlock,
+    LocalLeft, LocalLocate, LocalRebuilt, LocalRecovered, LocalRecovery, LocalSetup, LocalStatus,
+    LocalUnlock,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -45,6 +46,10 @@ impl Local {
 
     pub async fn devices(&self) -> Result<Vec<scp_client::v1::Device>> {
         self.send(self.http.get("http://localhost/local/devices")).await
+    }
+
+    pub async fn setup(&self) -> Result<LocalSetup> {
+        self.post("setup", &serde_json::json!({})).await
     }
 
     pub async fn init(&self, order: &LocalInit) -> Result<LocalInitialised> {

@@ -11,6 +11,11 @@ import { Login, LoginApproval } from "./shell/Login";
 import { theme } from "./shell/Preferences";
 import { Shell } from "./shell/Shell";
 import { useStore } from "./store";
+import { lazy } from "./ui/lazy";
+
+/** The listener of `scpctl setup` marks the page. It has no API and no sessions. */
+const isSetup = "setup" in document.body.dataset;
+const Setup = lazy(async () => (await import("./setup/Setup")).Setup);
 
 function Console() {
   const { code } = useStore(language);
@@ -24,6 +29,7 @@ function Console() {
         <Manual rest={route.get().slice(1)} />
       </main>
     );
+  if (isSetup) return <Setup language={code} />;
   if (!isLoggedIn) return <Login key={code} />;
   if (!user && page === "approve-login") return <LoginApproval key={challenge} challenge={challenge ?? ""} />;
   return user ? <Enrolment key={code} user={user} /> : <Shell key={code} />;
@@ -41,5 +47,5 @@ prefersDark.addEventListener("change", applyTheme);
 chosenLanguage.subscribe(loadLanguage);
 session.subscribe(() => openForm.set(undefined));
 // Without its catalog the console is English, and without a session it shows the login page.
-await Promise.allSettled([loadLanguage(), resumeSession()]);
+await Promise.allSettled([loadLanguage(), isSetup || resumeSession()]);
 render(<Console />, document.getElementById("root") ?? document.body);

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! GET  /local/status   LocalStatus
+//! POST /local/setup    {}         -> LocalSetup
 //! POST /local/init     LocalInit  -> LocalInitialised
 //! POST /local/backup   LocalBackup -> the encrypted file
 //! POST /local/begin-again  LocalBeginAgain in the first line, then a backup -> LocalBegunAgain
@@ -25,6 +26,20 @@ use crate::v1::{BackupTargetAddress, Time};
 
 /// Default path of the Unix socket on which `scpd` serves the local root user.
 pub const SOCKET_PATH: &str = "/run/scp/scpd.sock";
+
+/// The contents of a server's screen: the browser setup, or the console of a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LocalSetup {
+    pub url: String,
+    /// SHA-256 of the certificate at `url`, in hex.
+    pub fingerprint: String,
+    /// The one-time code, while the server is in no city.
+    pub code: Option<String>,
+    pub city: Option<String>,
+    /// PEM of the city's CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_certificate: Option<String>,
+}
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

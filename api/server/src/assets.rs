@@ -7,6 +7,7 @@ use axum::{
     Router,
     extract::{Path, Request, State},
     http::{HeaderMap, HeaderValue, header},
+    middleware::map_response,
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -40,14 +41,29 @@ const MEDIA_TYPES: [(&str, &str); 6] = [
     (".woff2", "font/woff2"),
 ];
 
+impl Bundle {
+    /// Serves the page as the browser setup of a server that is in no city.
+    pub fn setup_routes(self) -> Router {
+        let setup = move || async move { with_nonce(&self.page.replace("<body>", "<body data-setup>")) };
+        file_routes::<()>(self).route("/", get(setup)).layer(map_response(restricted))
+    }
+}
+
+async fn restricted(mut response: Response) -> Response {
+    restrict(response.headers_mut());
+    response
+}
+
 pub(crate) fn routes(bundle: Bundle) -> Router<Server> {
-    Router::new()
+    file_routes::<Server>(bundle)
         .route("/", get(move |State(server): State<Server>, request: Request| page(bundle, server, request)))
-        .route("/assets/licenses.txt", get(move || async move { bundle.licenses }))
-        .route(
-            "/assets/{name}",
-            get(move |Path(name): Path<String>, headers: HeaderMap| async move { file(bundle, &name, &headers) }),
-        )
+}
+
+fn file_routes<S: Clone + Send + Sync + 'static>(bundle: Bundle) -> Router<S> {
+    Router::new().route("/assets/licenses.txt", get(move || async move { bundle.licenses })).route(
+        "/assets/{name}",
+        get(move |Path(name): Path<String>, headers: HeaderMap| async move { file(bundle, &name, &headers) }),
+    )
 }
 
 /// Adds the security headers that every response gets.
@@ -57,8 +73,7 @@ pub(crate) fn restrict(headers: &mut HeaderMap) {
     headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
 }
 
-async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
-    let (parts, _) = request.into_parts();
+fn with_nonce(html: &str) -> Response {
     let nonce = HEXLOWER.encode(&rand::random::<[u8; 16]>());
     let policy = format!("{PAGE_POLICY} 'nonce-{nonce}'");
     let headers = [
@@ -69,7 +84,12 @@ async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
         ("referrer-policy", "same-origin"),
         ("x-frame-options", "DENY"),
     ];
-    let mut response = (headers, bundle.page.replace("{{nonce}}", &nonce)).into_response();
+    (headers, html.replace("{{nonce}}", &nonce)).into_response()
+}
+
+async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
+    let (parts, _) = request.into_parts();
+    let mut response = with_nonce(bundle.page);
     // Send HSTS only for the console's host names. It covers all ports of a host, so users cannot accept a
     // tenant's certificate at a load balancer's port and send it their cookie. Other host names may also
     // serve applications over plain HTTP.

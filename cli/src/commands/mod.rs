@@ -45,6 +45,7 @@ pub mod restart;
 pub mod restore;
 pub mod screen;
 pub mod settings;
+pub mod setup;
 pub mod shutdown;
 pub mod ssh;
 pub mod status;

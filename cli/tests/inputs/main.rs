@@ -174,6 +174,14 @@ fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_
     );
 }
 
+/// All rows are slow ones. They need Chromium, and `npm ci` in `web/`.
+#[test]
+fn a_browser_creates_joins_and_restores_a_city() {
+    if is_slow() && std::env::var_os(scp_servers::system::VARIABLE).is_none() {
+        play(&Options { count: 3, libvirt: true }, &["setup"]);
+    }
+}
+
 #[test]
 fn deleted_data_is_restored_from_the_trash() {
     play(&Options { count: 3, libvirt: true }, &["trash"]);

@@ -60,6 +60,12 @@ initiator() { LIBISCSI_CHAP_USERNAME=scp LIBISCSI_CHAP_PASSWORD=$(cat chap) time
 metrics() { curl -s --unix-socket /run/scp/scpd.sock http://localhost/metrics; }
 half_of_memory() { awk '/^MemTotal/ { printf "%dM", $2 / 2048 }' /proc/meminfo; }
 
+# in_setup_page ACTION OPTIONS…: runs web/test/setup.mjs with the values on this server's screen.
+in_setup_page() {
+    node "$HERE/../../../web/test/setup.mjs" "$1" \
+        $(scpctl setup --output json | jq -r '.url, .code, "--fingerprint", .fingerprint') --timeout-s 100 "${@:2}"
+}
+
 join_token() { scpctl token create | cut -d' ' -f4; }
 
 # with_token FILE COMMAND…: through n1, or $THROUGH, with the API token in that file.

@@ -3,6 +3,8 @@
 mod backups;
 mod keys;
 mod rebuild;
+pub(crate) mod setup;
+mod setup_actions;
 
 use std::{
     net::{SocketAddr, ToSocketAddrs},
@@ -54,6 +56,7 @@ pub fn router(daemon: Arc<Daemon>) -> Router {
         .route("/local/status", get(status))
         .route("/local/devices", get(devices))
         .route("/local/outbound-proxy", get(|| async { Json(scp_host::outbound::setting()) }))
+        .route("/local/setup", post(setup::enable))
         .route("/local/init", post(init))
         .route("/local/backup", post(backups::backup))
         .route(
@@ -308,6 +311,13 @@ impl From<LifeError> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
+        let (status, problem) = self.problem();
+        (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], Json(problem)).into_response()
+    }
+}
+
+impl Failure {
+    fn problem(&self) -> (StatusCode, Problem) {
         let (status, code, remedy) = match &self.error {
             LifeError::AlreadyMember { .. } => {
                 (StatusCode::CONFLICT, "already_member", "To move it to another city: scpctl leave".into())
@@ -366,6 +376,6 @@ impl IntoResponse for Failure {
             messages: Vec::new(),
             retry_after_s: None,
         };
-        (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], Json(problem)).into_response()
+        (status, problem)
     }
 }

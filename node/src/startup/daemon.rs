@@ -30,7 +30,9 @@ use crate::{
     config::{Config, Names},
     disks,
     init_city::{self, Founding},
-    leave, log_owner,
+    leave,
+    local::setup::SetupListener,
+    log_owner,
     machine::Frozen,
     member::{Member, Start},
     recovery,
@@ -86,6 +88,10 @@ pub struct Daemon {
     pub clock: Arc<dyn Clock>,
     /// The current step of `scpctl init --from-backup`.
     pub rebuild_step: watch::Sender<String>,
+    /// The browser setup, once root has enabled it.
+    pub(crate) setup: Mutex<Option<SetupListener>>,
+    /// Changes whenever this server becomes a member.
+    pub(crate) entered_city: watch::Sender<()>,
     directory: IdentityDirectory,
     server: Arc<Server>,
     member: ArcSwapOption<Member>,
@@ -124,6 +130,8 @@ impl Daemon {
             config: Arc::new(config),
             clock,
             rebuild_step: watch::Sender::default(),
+            setup: Mutex::new(None),
+            entered_city: watch::Sender::new(()),
             directory,
             server: Arc::new(server),
             member: ArcSwapOption::empty(),
@@ -151,6 +159,11 @@ impl Daemon {
 
     pub fn member(&self) -> Option<Arc<Member>> {
         self.member.load_full()
+    }
+
+    /// Whether this server belongs to a city, also while `recover` restarts its member.
+    pub(crate) fn has_city(&self) -> bool {
+        self.member().is_some() || self.is_recovering.load(Ordering::Relaxed)
     }
 
     /// Returns when the city has moved to a format level that this program cannot read. The process must then
@@ -195,6 +208,7 @@ impl Daemon {
         };
         let member = Arc::new(Member::start(start).await?);
         self.member.store(Some(member.clone()));
+        self.entered_city.send_replace(());
         let (mut told, too_new) = (member.proposer.published.too_new(), self.too_new.clone());
         tokio::spawn(async move {
             // An error means that the member has stopped, and another may be started.

@@ -18,6 +18,7 @@ mod panics;
 mod ports;
 mod reboot;
 mod recover;
+mod setup;
 mod signed;
 mod stored;
 mod upgrade;

@@ -160,7 +160,7 @@ type Entry = [name: string, field: Field];
 const invalidIn = (error: ApiError | undefined, [name, field]: [string, Field]) =>
   error?.problem.invalid?.find((it) => it.field === (field.apiName ?? name));
 
-function Refusal({ fields, error }: { fields: Entry[]; error: ApiError }) {
+export function Refusal({ fields, error }: { fields: Entry[]; error: ApiError }) {
   const marked = fields.filter((field) => invalidIn(error, field));
   const isExplained = marked.length === error.problem.invalid?.length && marked.length > 0;
   const summary = isExplained ? t("Correct the marked fields.") : error.problem.code === "no_quorum" && t("No quorum");
@@ -194,7 +194,15 @@ function Waiting() {
   );
 }
 
-function Fields({ of, error, input }: { of: Entry[]; error?: ApiError; input(entry: Entry): ComponentChildren }) {
+export function Fields({
+  of,
+  error,
+  input,
+}: {
+  of: Entry[];
+  error?: ApiError;
+  input(entry: Entry): ComponentChildren;
+}) {
   const more = of.filter(([, field]) => field.advanced);
   return (
     <>

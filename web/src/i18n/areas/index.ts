@@ -6,4 +6,5 @@ export type AreaMessage =
   | keyof typeof import("./apps").texts
   | keyof typeof import("./city").texts
   | keyof typeof import("./health").texts
+  | keyof typeof import("./setup").texts
   | keyof typeof import("./shell").texts;

@@ -37,7 +37,7 @@ const scpctl = (verb: string, name: string, ...more: Words): Words => ["backup",
 const kindOf = ({ url }: Target) => (url.startsWith("/") ? "folder" : (/^(sftp|partner):/.exec(url)?.[1] ?? "s3"));
 const only = (kind: string, field: Field): Field => ({ ...field, when: (it) => it.kind === kind });
 
-const placeFields = () => ({
+export const placeFields = () => ({
   kind: selectField(t("Kind"), [
     { value: "sftp", text: t("NAS or server, by SFTP") },
     { value: "s3", text: t("S3 storage") },
@@ -60,14 +60,14 @@ const placeFields = () => ({
   }),
 });
 
-function urlOf(it: Values<keyof ReturnType<typeof placeFields>>): string {
+export function urlOf(it: Values<keyof ReturnType<typeof placeFields>>): string {
   if (it.kind === "sftp") return `sftp://${it.user}@${it.host.trim()}/${it.path.replace(/^\//, "")}`;
   if (it.kind === "s3")
     return `${it.endpoint.includes("://") ? "" : "s3://"}${it.endpoint.trim().replace(/\/$/, "")}/${it.bucket}`;
   return it.kind === "folder" ? it.folder : `partner:${it.city}`;
 }
 
-function loginFields(target?: Target) {
+export function loginFields(target?: Target) {
   const of = (kind: string, field: Field): Field => ({
     ...field,
     optional: true,
@@ -88,7 +88,10 @@ function loginFields(target?: Target) {
   };
 }
 
-const addressOf = (url: string, { password, ssh_key, host_keys, access_key, secret_key, region, ca }: Login) => ({
+export const addressOf = (
+  url: string,
+  { password, ssh_key, host_keys, access_key, secret_key, region, ca }: Login,
+) => ({
   ...Object.fromEntries(
     Object.entries({ url, password, ssh_key, access_key, secret_key, region, ca }).filter((it) => it[1]),
   ),

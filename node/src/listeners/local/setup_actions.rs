@@ -1,0 +1,202 @@
+//! The actions of the browser setup. They make the same local requests as `scpctl init` and `scpctl join`.
+//!
+//! All input is validated before the server enters a city. A later step that fails becomes a warning, with its remedy.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use axum::{
+    Json,
+    body::{Body, Bytes},
+    extract::State,
+};
+use futures::FutureExt;
+use scp_api::server::device_view;
+use scp_client::{
+    client::{Client, ClientError},
+    input::recovery_code::{RecoveryCode, key_text},
+    local::{LocalInit, LocalInitialised, LocalJoin, LocalRebuild, LocalSetup},
+    v1,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::{Failure, init, join, rebuild::rebuild, valid};
+use crate::daemon::{Daemon, LifeError};
+
+/// Time limit of each step in the new city. It leaves time to format a large hard disk.
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SetupRequest {
+    action: Action,
+    /// The persistent names of the unused disks to format.
+    #[serde(default)]
+    disks: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Action {
+    /// The user has typed the password and the recovery code, so a lost response loses neither.
+    Create {
+        city: LocalInit,
+        recovery_code: String,
+    },
+    Join(LocalJoin),
+    Restore(LocalRebuild),
+}
+
+/// The contents of the last page.
+#[derive(Default, Serialize)]
+pub(super) struct Done {
+    console: Option<LocalSetup>,
+    node_name: String,
+    /// The address and the token for the next server.
+    join: Option<[String; 2]>,
+    recovery_code: Option<String>,
+    backup_of: Option<String>,
+    recovery: Option<v1::RecoveryReadiness>,
+    warnings: Vec<String>,
+}
+
+impl Done {
+    fn of_founder(city: LocalInitialised) -> Self {
+        Self {
+            node_name: city.node_name,
+            join: Some([city.join_address, city.join_token]),
+            ..Self::default()
+        }
+    }
+}
+
+/// A server without a volume driver has no disks to offer.
+pub(super) async fn unused_disks(daemon: &Daemon) -> Vec<v1::Device> {
+    let devices = daemon.devices().await.unwrap_or_default();
+    devices.into_iter().map(device_view).filter(|it| it.in_use.is_none() && it.disk.is_none()).collect()
+}
+
+pub(super) async fn run(daemon: Arc<Daemon>, body: Bytes) -> Result<Done, Failure> {
+    let request: SetupRequest = valid("request", serde_json::from_slice(&body))?;
+    let unused = unused_disks(&daemon).await;
+    if let Some(name) = request.disks.iter().find(|name| unused.iter().all(|it| it.name != **name)) {
+        return Err(
+            LifeError::Invalid { field: "disks", why: format!("{name} is not an unused disk") }.into()
+        );
+    }
+    let client = Client::unix(&daemon.config.socket).map_err(|error| LifeError::Failed(error.into()))?;
+    let client = client.with_slow_answers().with_deadline(STEP_TIMEOUT);
+    let mut done = enter_city(daemon.clone(), &client, request.action).boxed().await?;
+    let mut has_disks = true;
+    for device in request.disks {
+        if let Err(error) = add_disk(&client, &done.node_name, &device).await {
+            let node = &done.node_name;
+            done.warnings.push(format!(
+                "A disk was not added ({error:#}). Add it: scpctl storage add {node} {device}"
+            ));
+            has_disks = false;
+        }
+    }
+    if daemon.member().is_some_and(|it| it.proposer.published.state().backups.lineage.recovery.is_some()) {
+        let readiness = match has_disks {
+            true => client.report_ready().await.map_err(|error| error.to_string()),
+            false => Err("a disk is missing".to_owned()),
+        };
+        match readiness {
+            Ok(readiness) => done.recovery = Some(readiness),
+            Err(why) => done
+                .warnings
+                .push(format!("The recovery has not started ({why}). Start it: scpctl restore city")),
+        }
+    }
+    match console(&daemon, STEP_TIMEOUT).await {
+        Ok(screen) => done.console = Some(screen),
+        Err(error) => done.warnings.push(error.to_string()),
+    }
+    Ok(done)
+}
+
+async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Result<Done, Failure> {
+    match action {
+        Action::Create { city, recovery_code } => {
+            let code: RecoveryCode = valid("recovery_code", recovery_code.parse())?;
+            valid("admin_password", city.admin_password.as_ref().ok_or("is required"))?;
+            let mut done = Done::of_founder(init(State(daemon), Json(city)).boxed().await?.0);
+            done.recovery_code = Some(code.reveal());
+            let enabled = timeout(STEP_TIMEOUT, enable_encryption(client, &code)).await;
+            if let Err(error) = enabled.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                done.warnings.push(format!(
+                    "Encryption may not be enabled ({error}). Keep the recovery code, and check: scpctl encryption show"
+                ));
+            }
+            Ok(done)
+        }
+        Action::Join(request) => {
+            let Json(joined) = join(State(daemon), Json(request)).boxed().await?;
+            let node_name = if joined.node_name.is_empty() { joined.node } else { joined.node_name };
+            Ok(Done { node_name, warnings: joined.warnings, ..Done::default() })
+        }
+        Action::Restore(request) => {
+            valid("recovery_code", request.recovery_code.parse::<RecoveryCode>())?;
+            let line = valid("request", serde_json::to_vec(&request))?;
+            let Json(rebuilt) = rebuild(State(daemon), Body::from(line)).boxed().await?;
+            let backup_of = Some(rebuilt.begun.backup_of);
+            Ok(Done { backup_of, warnings: rebuilt.warnings, ..Done::of_founder(rebuilt.begun.city) })
+        }
+    }
+}
+
+async fn enable_encryption(client: &Client, code: &RecoveryCode) -> Result<()> {
+    let request = v1::RecoveryKeySet { recovery_key: key_text(code.public_key()), replaces: None };
+    while let Err(error) = client.set_recovery_key(&request).await {
+        if !matches!(&error, ClientError::Problem(problem) if problem.code == "level_too_low") {
+            return Err(error.into());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    while client.get_encryption().await?.recovery_key.as_ref() != Some(&request.recovery_key) {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn add_disk(client: &Client, node: &str, device: &str) -> Result<()> {
+    let is_up = async {
+        while !client.get_node(node).await.is_ok_and(|it| it.phase != v1::NodePhase::Down) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(STEP_TIMEOUT, is_up).await.context("the city counts this server as down")?;
+    client.add_disk(node, &v1::DiskAdd { device: device.to_owned(), ..Default::default() }).await?;
+    Ok(())
+}
+
+/// Returns a member's console. A new member gets its HTTPS certificate shortly after its start.
+pub(super) async fn console(daemon: &Daemon, limit: Duration) -> Result<LocalSetup> {
+    let ready = async {
+        loop {
+            if let Some(screen) = current_console(daemon) {
+                return screen;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let screen = timeout(limit, ready).await.ok();
+    screen.context("this server is in a city, but its console is not ready. See why: scpctl status")
+}
+
+fn current_console(daemon: &Daemon) -> Option<LocalSetup> {
+    let member = daemon.member()?;
+    let state = member.proposer.published.state();
+    let city = state.city.as_ref()?;
+    let chain = member.issuer.directory.load_https().ok()??.chain();
+    Some(LocalSetup {
+        url: format!("https://{}/", daemon.config.api_address),
+        fingerprint: scp_mesh::certificate::fingerprint(&chain[0]).to_string(),
+        code: None,
+        city: Some(city.name.to_string()),
+        ca_certificate: Some(city.ca_certificate.clone()),
+    })
+}

@@ -59,9 +59,14 @@ async fn return_memory() {
     loop {
         tokio::time::sleep(INTERVAL).await;
         #[allow(unsafe_code, reason = "the allocator has no safe call for this")]
-        // SAFETY: the function has no preconditions.
+        // SAFETY: the functions have no preconditions.
         unsafe {
+            unsafe extern "C" {
+                fn malloc_trim(kept_bytes: usize) -> std::ffi::c_int;
+            }
             libmimalloc_sys::mi_collect(true);
+            // `scpd` takes large blocks from the C library's heap.
+            malloc_trim(0);
         }
     }
 }

@@ -1,13 +1,14 @@
-//! The allocator of `scpd`: mimalloc, with prompt reuse of large blocks.
+//! The allocator of `scpd`: mimalloc for small blocks, and one heap of the C library for large ones.
 //!
-//! A block that another thread frees returns to its own thread only at every hundredth slow allocation there. A blocking thread that
-//! reads chunks for async tasks allocates little else, so each such thread would retain a hundred chunks.
+//! mimalloc keeps freed memory with the thread that allocated it, until that thread allocates again. The tasks of a backup or an
+//! upload move between threads, so with time every thread of the runtime would retain a full set of their buffers.
 
 #![allow(unsafe_code, reason = "an allocator and its options have no safe interface")]
 
 use std::{
-    alloc::{GlobalAlloc, Layout},
+    alloc::{GlobalAlloc, Layout, System},
     ffi::{c_int, c_long, c_void},
+    time::Duration,
 };
 
 use mimalloc::MiMalloc;
@@ -15,9 +16,8 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// Size from which an allocation counts as large. A collection is cheap compared with filling a block of this
-/// size. An image's chunk is larger.
-const LARGE_BYTES: usize = 2 << 20;
+/// Size from which a block comes from the shared heap. Taking the heap's lock is cheap compared with filling such a block.
+const LARGE_BYTES: usize = 1 << 20;
 /// Size above which the kernel zeroes a block, so that only its used pages take memory. Each FUSE session has a buffer just above this
 /// size and uses a few pages of it, and a backup has one session for each item.
 const LAZY_ZERO_BYTES: usize = 16 << 20;
@@ -27,6 +27,8 @@ const MADV_DONTNEED: c_int = 4;
 
 unsafe extern "C" {
     fn madvise(start: *mut c_void, bytes: usize, advice: c_int) -> c_int;
+    fn mallopt(option: c_int, value: c_int) -> c_int;
+    safe fn malloc_trim(kept_bytes: usize) -> c_int;
 }
 
 /// Delay before freed memory is returned to the kernel, in milliseconds. Under load the memory is needed
@@ -34,22 +36,32 @@ unsafe extern "C" {
 /// zeroed again took a sixth of the CPU time.
 const PURGE_DELAY_MS: c_long = 10_000;
 
-pub fn keep_freed_memory() {
+/// Configures both heaps. Call it before any other thread starts.
+pub fn configure() {
     // The number of `mi_option_purge_delay`, for which the crate has no name.
     const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-    // SAFETY: sets a number; not thread-safe, and there is no other thread yet.
-    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) };
+    const M_TRIM_THRESHOLD: c_int = -1;
+    const M_MMAP_THRESHOLD: c_int = -3;
+    const M_ARENA_MAX: c_int = -8;
+    // SAFETY: each call sets a number; they are not thread-safe, and there is no other thread yet.
+    unsafe {
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
+        mallopt(M_ARENA_MAX, 1);
+        // Reuse the buffers of a transfer instead of mapping each anew.
+        mallopt(M_MMAP_THRESHOLD, 16 << 20);
+        mallopt(M_TRIM_THRESHOLD, 64 << 20);
+    }
+}
+
+/// Periodically returns the shared heap's free blocks to the kernel. By itself, the heap only shrinks at its end.
+pub async fn return_large_blocks() {
+    loop {
+        tokio::time::sleep(Duration::from_millis(PURGE_DELAY_MS.unsigned_abs())).await;
+        malloc_trim(0);
+    }
 }
 
 struct Allocator;
-
-#[inline(always)]
-fn collect_before(bytes: usize) {
-    if bytes >= LARGE_BYTES {
-        // SAFETY: any thread may collect its own heap, and the call does not enter this allocator.
-        unsafe { libmimalloc_sys::mi_collect(false) };
-    }
-}
 
 /// Zeroes a block by discarding its whole pages.
 ///
@@ -67,21 +79,23 @@ unsafe fn zero_lazily(block: *mut u8, bytes: usize) {
     }
 }
 
-// SAFETY: every call passes its arguments unchanged to `MiMalloc`, which has the same contract, and maps only private anonymous memory.
+// SAFETY: a block's size selects its heap, for allocating as for freeing. Both heaps have this contract, and map only private
+// anonymous memory.
 unsafe impl GlobalAlloc for Allocator {
     #[inline(always)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        collect_before(layout.size());
-        unsafe { MiMalloc.alloc(layout) }
+        unsafe { if layout.size() < LARGE_BYTES { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
     }
 
     #[inline(always)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        collect_before(layout.size());
-        if layout.size() <= LAZY_ZERO_BYTES {
+        if layout.size() < LARGE_BYTES {
             return unsafe { MiMalloc.alloc_zeroed(layout) };
         }
-        let block = unsafe { MiMalloc.alloc(layout) };
+        if layout.size() <= LAZY_ZERO_BYTES {
+            return unsafe { System.alloc_zeroed(layout) };
+        }
+        let block = unsafe { System.alloc(layout) };
         if !block.is_null() {
             unsafe { zero_lazily(block, layout.size()) };
         }
@@ -90,13 +104,26 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline(always)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        collect_before(bytes);
-        unsafe { MiMalloc.realloc(block, layout, bytes) }
+        if layout.size().max(bytes) < LARGE_BYTES {
+            return unsafe { MiMalloc.realloc(block, layout, bytes) };
+        }
+        // The C library would copy while it holds the heap's lock, and a thread of low priority would then delay all others.
+        unsafe {
+            let moved = self.alloc(Layout::from_size_align_unchecked(bytes, layout.align()));
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(block, layout.size().min(bytes));
+                self.dealloc(block, layout);
+            }
+            moved
+        }
     }
 
     #[inline(always)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        unsafe { MiMalloc.dealloc(block, layout) }
+        match layout.size() < LARGE_BYTES {
+            true => unsafe { MiMalloc.dealloc(block, layout) },
+            false => unsafe { System.dealloc(block, layout) },
+        }
     }
 }
 
@@ -104,7 +131,7 @@ unsafe impl GlobalAlloc for Allocator {
 mod tests {
     use std::{collections::BTreeSet, fs::File, hint::black_box, os::unix::fs::FileExt, sync::mpsc, thread};
 
-    use super::{LAZY_ZERO_BYTES, PAGE_BYTES_MAX, zero_lazily};
+    use super::{LARGE_BYTES, LAZY_ZERO_BYTES, PAGE_BYTES_MAX, configure, zero_lazily};
 
     #[test]
     fn a_reused_huge_block_is_zero_and_not_resident() {
@@ -130,10 +157,30 @@ mod tests {
     }
 
     #[test]
-    fn chunks_that_another_thread_frees_are_reused() {
-        let (sender, chunks) = mpsc::sync_channel(0);
-        thread::spawn(move || (0..64).try_for_each(|_| sender.send(Vec::<u8>::with_capacity(4 << 20))));
-        let addresses: BTreeSet<usize> = chunks.iter().map(|chunk| chunk.as_ptr().addr()).collect();
-        assert!(addresses.len() <= 16, "{} blocks served 64 chunks", addresses.len());
+    fn a_block_keeps_its_contents_when_it_moves_between_the_heaps() {
+        let mut data = vec![1_u8; LARGE_BYTES - 1];
+        for bytes in [LARGE_BYTES, 20 * LARGE_BYTES, LARGE_BYTES, 7] {
+            data.resize(bytes, 1);
+            data.shrink_to_fit();
+            assert!(data == vec![1; bytes]);
+        }
+    }
+
+    #[test]
+    fn idle_threads_retain_no_large_blocks() {
+        configure();
+        let (sender, freed) = mpsc::channel();
+        let addresses: BTreeSet<usize> = (0..64)
+            .map(|_| {
+                let sender = sender.clone();
+                thread::spawn(move || {
+                    let address = black_box(Vec::<u8>::with_capacity(4 << 20)).as_ptr().addr();
+                    sender.send(address).unwrap();
+                    thread::park();
+                });
+                freed.recv().unwrap() >> 22
+            })
+            .collect();
+        assert!(addresses.len() <= 32, "{} blocks served 64 threads in turn", addresses.len());
     }
 }

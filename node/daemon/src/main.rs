@@ -31,7 +31,7 @@ const STACK_BYTES: usize = 8 << 20;
 static CONSOLE: Bundle = Bundle { page: scp_web::PAGE, licenses: scp_web::LICENSES, files: scp_web::FILES };
 
 fn main() -> Result<ExitCode> {
-    allocator::keep_freed_memory();
+    allocator::configure();
     #[cfg(feature = "mutations")]
     if let Ok(name) = std::env::var("SCPD_SEEDED_BUG") {
         assert!(scp_mutant::select(&name), "there is no seeded bug {name}");
@@ -97,6 +97,7 @@ fn main() -> Result<ExitCode> {
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
+    runtime.spawn(allocator::return_large_blocks());
     let Err(error) = runtime.block_on(run(config)) else { return Ok(ExitCode::SUCCESS) };
     if error.is::<TooNew>() || error.is::<SecondServer>() {
         tracing::error!("{error}");

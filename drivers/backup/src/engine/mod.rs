@@ -18,7 +18,6 @@
 //!   30 minutes on another. Only the exclusive locks of forget, prune and repair block backups.
 
 mod access;
-mod buffers;
 mod disk_view;
 mod error;
 mod folder;

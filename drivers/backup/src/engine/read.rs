@@ -29,7 +29,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     ByteStream, Error, Manifest, Part, Repository, Result, SEGMENT_BYTES, VolumeMap,
-    buffers::Buffers,
     error::{DATA_LOST, lost_pack},
     manifest::{MANIFEST, segment_path},
     process::Process,
@@ -48,7 +47,6 @@ const READS_MAX: usize = 4;
 pub struct Reader {
     repository: Repository,
     mount: Arc<tokio::sync::Mutex<Arc<Mount>>>,
-    buffers: Buffers,
 }
 
 struct Mount {
@@ -80,7 +78,7 @@ struct Piece {
 impl Repository {
     pub async fn reader(&self) -> Result<Reader> {
         let mount = Arc::new(tokio::sync::Mutex::new(Arc::new(Mount::start(self).await?)));
-        Ok(Reader { repository: self.clone(), mount, buffers: Buffers::default() })
+        Ok(Reader { repository: self.clone(), mount })
     }
 
     /// Opens one snapshot with a reader of its own.
@@ -294,8 +292,8 @@ impl Backup {
 
     async fn read(self, piece: Piece) -> Result<(u64, Bytes)> {
         let piece = Arc::new(piece);
-        let (shared, buffers) = (piece.clone(), self.reader.buffers.clone());
-        let read = move |root: PathBuf| shared.read(&root, &buffers);
+        let shared = piece.clone();
+        let read = move |root: PathBuf| shared.read(&root);
         let bytes = self.reader.run(self.snapshot, &piece.path, read).await?;
         Ok((piece.base + piece.range.start, bytes))
     }
@@ -309,13 +307,15 @@ impl Piece {
         (!range.is_empty()).then(|| Self { path: segment_path(volume, segment), file_bytes, range, base })
     }
 
-    fn read(&self, root: &Path, buffers: &Buffers) -> io::Result<Bytes> {
+    fn read(&self, root: &Path) -> io::Result<Bytes> {
         let file = File::open(root.join(&self.path))?;
         let found = file.metadata()?.len();
         if found != self.file_bytes {
             return Err(io::Error::other(format!("it has {found} bytes instead of {}", self.file_bytes)));
         }
-        buffers.fill(self.range.end - self.range.start, |buffer| file.read_exact_at(buffer, self.range.start))
+        let mut buffer = vec![0; (self.range.end - self.range.start) as usize];
+        file.read_exact_at(&mut buffer, self.range.start)?;
+        Ok(buffer.into())
     }
 }
 

@@ -47,7 +47,7 @@ use crate::{
 /// Validity of the token that `init` prints.
 const FIRST_TOKEN_VALIDITY_MS: u64 = 24 * 3600 * 1000;
 const LEVEL_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The largest body of `/local`.
+/// Maximum size of a request body under `/local`.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// The local socket's routes.

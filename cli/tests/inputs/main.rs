@@ -60,7 +60,7 @@ fn what_is_said_of_a_real_guest_is_so() {
     play(&Options { count: 2, libvirt: true }, &["guests"]);
 }
 
-/// `cargo xtask guest` builds the image.
+/// Needs the image that `cargo xtask guest` builds.
 #[test]
 fn a_vms_disks_are_taken_at_one_instant_and_its_guest_never_stays_frozen() {
     assert!(
@@ -73,7 +73,7 @@ fn a_vms_disks_are_taken_at_one_instant_and_its_guest_never_stays_frozen() {
 /// Needs `SCP_GUEST_IMAGE`, and for the slow rows `SCP_FOREIGN_OVA`.
 #[test]
 fn a_vm_keeps_its_office_address_on_the_lan() {
-    // Each transfer of the slow rows.
+    // Size of each transfer in the slow rows.
     const DATA_MIB: u64 = 100;
     table::play_with_data(&Options { count: 4, libvirt: true }, &["office"], DATA_MIB);
 }
@@ -85,7 +85,7 @@ fn the_commands_of_the_manual_that_no_other_table_has_work() {
 
 #[test]
 fn the_shell_examples_of_the_manual_work() {
-    // Images, databases and backups of the slow rows.
+    // Size of the images, databases and backups in the slow rows.
     const DATA_MIB: u64 = 120;
     table::play_with_data(&Options { count: 4, libvirt: true }, &["examples"], DATA_MIB);
 }
@@ -148,7 +148,7 @@ fn data_that_leaves_or_stays_behind_is_listed_until_it_is_erased() {
 /// The slow rows need `SCP_TOFU`, the directory in which OpenTofu and its OpenStack provider are installed.
 #[test]
 fn an_exported_project_is_rebuilt_in_another_city_with_the_same_data() {
-    // Both engines and two cities on one machine.
+    // Extends the rows' timeout, because both engines and two cities run on one machine.
     const DATA_MIB: u64 = 40;
     table::play_with_data(&Options { count: 2, libvirt: true }, &["exit"], DATA_MIB);
 }
@@ -165,7 +165,7 @@ fn a_partner_city_stores_backups_that_nobody_reads_or_deletes_and_a_new_city_res
 
 #[test]
 fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_it() {
-    // The volume whose restore the slow rows interrupt.
+    // Size of the volume whose restore the slow rows interrupt.
     let size_mib = if is_slow() { 400 } else { 0 };
     table::play_with_data(
         &Options { count: if is_slow() { 3 } else { 2 }, libvirt: true },
@@ -197,7 +197,7 @@ fn waiting_ends_and_lists_are_true_when_a_server_is_excluded_or_dead() {
     play(&Options { count: 3, libvirt: true }, &["answers"]);
 }
 
-/// All rows are slow ones.
+/// All rows of this test are marked `slow`.
 #[test]
 fn mariadb_keeps_large_commits_and_both_engines_restore_the_requested_moment() {
     if is_slow() {
@@ -210,7 +210,7 @@ fn a_replaying_or_restored_member_costs_no_acknowledged_row() {
     play(&Options { count: 3, libvirt: true }, &["database-failover"]);
 }
 
-/// All rows are slow ones.
+/// All rows of this test are marked `slow`.
 #[test]
 fn what_stops_a_database_is_repaired_or_reported() {
     if is_slow() {
@@ -218,7 +218,7 @@ fn what_stops_a_database_is_repaired_or_reported() {
     }
 }
 
-/// All rows are slow ones.
+/// All rows of this test are marked `slow`.
 #[test]
 fn databases_outlast_full_disks_a_power_cut_and_old_age() {
     if is_slow() {
@@ -234,17 +234,17 @@ fn settings_locale_and_size_reach_every_member_one_at_a_time() {
 /// The rows that build no root also run in the city of the table `operations`.
 #[test]
 fn runtimes_and_engines_have_the_stated_version_and_an_upgrade_loses_no_row() {
-    // A row can build two roots.
+    // Extends the rows' timeout, because one row can build two root file systems.
     const DATA_MIB: u64 = 250;
     if is_slow() {
         table::play_with_data(&Options { count: 3, libvirt: true }, &["runtimes"], DATA_MIB);
     }
 }
 
-/// All rows are slow ones.
+/// All rows of this test are marked `slow`.
 #[test]
 fn a_security_update_reaches_running_services() {
-    // A row can build two roots.
+    // Extends the rows' timeout, because one row can build two root file systems.
     const DATA_MIB: u64 = 250;
     if is_slow() && std::env::var_os(scp_servers::system::VARIABLE).is_none() {
         table::play_with_data(&Options { count: 3, libvirt: true }, &["updates"], DATA_MIB);
@@ -271,7 +271,7 @@ fn access_needs_approval_ends_when_revoked_and_stops_at_the_servers() {
 /// Needs `SCP_GUEST_IMAGE`, and for the slow rows `SCP_FOREIGN_OVA`, the file of `cargo xtask guest --foreign`.
 #[test]
 fn disks_and_vms_of_other_hypervisors_are_imported_whole_or_refused() {
-    // The test guest, and the compressed disk of the slow rows.
+    // Size of the test guest, and of the compressed disk in the slow rows.
     const DATA_MIB: u64 = 40;
     table::play_with_data(&Options { count: 1, libvirt: true }, &["importing"], DATA_MIB);
 }
@@ -279,7 +279,7 @@ fn disks_and_vms_of_other_hypervisors_are_imported_whole_or_refused() {
 /// The slow rows need `SCP_INSTALLER`, the file of `cargo xtask guest --installer`.
 #[test]
 fn a_guest_gets_its_hardware_and_keeps_its_variables_and_tpm_through_a_failover() {
-    // The installed disk of the slow rows.
+    // Size of the installed disk in the slow rows.
     const DATA_MIB: u64 = 64;
     table::play_with_data(&Options { count: 3, libvirt: true }, &["hardware"], DATA_MIB);
 }
@@ -301,7 +301,7 @@ fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_serve
 
 #[test]
 fn people_of_a_directory_log_in_until_they_leave() {
-    // Samba's databases, in the slow rows.
+    // Size of Samba's databases in the slow rows.
     const DATA_MIB: u64 = 40;
     table::play_with_data(&Options { count: 1, libvirt: false }, &["directories"], DATA_MIB);
 }

@@ -62,6 +62,8 @@ pub enum Step {
     Operations,
     /// Making Debian packages.
     Package,
+    /// Building the installation medium for servers.
+    Iso,
     /// Deploying the examples that run in VMs.
     Pilots,
     /// Searching servers for a project's data.
@@ -128,6 +130,12 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Guest, "xorriso", "makes the guest's CD"),
     (Step::Guest, "xz-utils", "unpacks the kernel's modules"),
     (Step::Guest, "zstd", "compresses the guest's initramfs"),
+    (Step::Iso, "debian-archive-keyring", "verifies Debian's packages"),
+    (Step::Iso, "dosfstools", "makes the medium's EFI partition"),
+    (Step::Iso, "mmdebstrap", "installs Debian into a directory"),
+    (Step::Iso, "mtools", "fills the EFI partition without mounting it"),
+    (Step::Iso, "squashfs-tools", "compresses the system"),
+    (Step::Iso, "xorriso", "writes the ISO"),
     (Step::OpenApi, "python3-venv", "a place for the tools that read the API's description"),
     (Step::OpenStack, "fdisk", "adds the root partition of the guest"),
     (Step::OpenStack, "iputils-ping", "tempest pings floating IPs"),

@@ -96,6 +96,12 @@ pub enum Task {
         #[arg(long)]
         quick: bool,
     },
+    /// Build the ISO that installs Debian 13 and the platform on a server, and print its path
+    Iso {
+        /// Include the debug builds that the tests use
+        #[arg(long)]
+        quick: bool,
+    },
     /// Run the simulator; all arguments go to scp-sim
     #[command(disable_help_flag = true)]
     Sim {

@@ -58,6 +58,7 @@ fn run(task: Task) -> Result<()> {
         Task::Mutants { target: Some(MutantTarget::Demo { figures }), .. } => demo::seeded::check(&figures),
         Task::Release => release::release(),
         Task::Package { quick } => package::package(quick),
+        Task::Iso { quick } => package::iso(quick),
         Task::Sim { arguments } => release::sim(&arguments),
         Task::Guest { installer, foreign } => {
             let image = match (installer, foreign) {

@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, Result};
 use scp_acceptance::{
     cargo::{self, Binaries},
+    debian::installer,
     packages::{self, Step},
     progress,
 };
@@ -25,6 +26,12 @@ pub fn package(is_quick: bool) -> Result<()> {
     for package in build(is_quick)? {
         println!("{}", package.display());
     }
+    Ok(())
+}
+
+/// `cargo xtask iso`: builds the packages and an installation medium with them, and prints the medium's path.
+pub fn iso(is_quick: bool) -> Result<()> {
+    println!("{}", installer::iso(&build(is_quick)?)?.display());
     Ok(())
 }
 

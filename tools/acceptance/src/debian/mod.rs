@@ -16,6 +16,7 @@ mod city;
 mod counter;
 mod disk;
 mod install;
+pub mod installer;
 mod kvm;
 mod server;
 mod storage;

@@ -64,6 +64,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("debian", || debian::first_day(&package::for_emulation()?).map(|()| ONE_PASSED)),
     ("debian-storage", || debian::storage(&package::for_emulation()?).map(|()| ONE_PASSED)),
     ("kvm", || debian::guests_under_kvm(&package::for_emulation()?).map(|()| ONE_PASSED)),
+    ("installer", || debian::installer::check(&package::for_emulation()?).map(|()| ONE_PASSED)),
     ("tunnels", || tunnels::check().map(|()| ONE_PASSED)),
     ("simulated-chaos", || crate::chaos::simulated().map(|()| ONE_PASSED)),
     ("long-chaos", || crate::chaos::long().map(|()| ONE_PASSED)),

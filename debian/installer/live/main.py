@@ -1,0 +1,56 @@
+"""The installer: takes the answers from a file or from dialogs, and runs install.sh. systemd reboots when it succeeds.
+
+No disk is written before the confirmation, which is typed, or `erase = yes` in an answer file.
+"""
+
+import contextlib
+import subprocess
+import tempfile
+from pathlib import Path
+
+import dialogs
+import probe
+from answers import HASH, Invalid, is_unattended, parse, require, system_files
+
+
+def install(answers):
+    current = probe.disks(probe.block_devices())
+    require(all(it in current for it in answers["disks"]), "the disks have changed since you selected them")
+    with tempfile.TemporaryDirectory() as files:
+        for name, text in system_files(answers).items():
+            Path(files, name).parent.mkdir(parents=True, exist_ok=True)
+            Path(files, name).write_text(text)
+        form = "hash" if HASH.fullmatch(answers["password"]) else "plain"
+        script = [Path(__file__).with_name("install.sh"), files, form, *(f"/dev/{it.name}" for it in answers["disks"])]
+        print("\033[H\033[2J", end="", flush=True)
+        subprocess.run(script, input=f"{answers['password']}\n", text=True, check=True)
+
+
+def attempt():
+    print("Looking for disks and network interfaces...", flush=True)
+    hardware, data, answers = probe.hardware(), probe.answer_file(), None
+    if data is not None:
+        saved = parse(data, hardware)
+        if is_unattended(saved, hardware):
+            install(saved)
+            return
+        with contextlib.suppress(dialogs.Back):
+            dialogs.confirm(saved)
+            answers = saved
+    install(answers or dialogs.interview(hardware))
+    dialogs.message("Installed", "Press Enter to restart, and then remove the installation medium.\n\n"
+                    "The login screen will show an address and a code for your browser.")
+
+
+def main():
+    while True:
+        try:
+            return attempt()
+        except Invalid as error:
+            dialogs.message("No disk was changed", f"Cannot install: {error}.\n\nCorrect that, and press Enter to try again.")
+        except (OSError, subprocess.CalledProcessError) as error:
+            input(f"\n{error}\nThe installation FAILED; the cause is above. Press Enter to start again.")
+
+
+if __name__ == "__main__":
+    main()

@@ -32,29 +32,29 @@ pub enum Step {
     Runtimes,
     /// Making the images of the Compose demo.
     Compose,
-    /// Running Debian as servers have it.
+    /// Running a standard Debian installation in emulated servers.
     Debian,
     /// Destroying and rebuilding a city, and measuring its backups.
     Disaster,
     /// Compiling the fuzz targets.
     Fuzz,
-    /// Checking what is not Rust.
+    /// Linting the files that are not Rust.
     Verify,
-    /// Measuring beside etcd.
+    /// Benchmarking against etcd.
     BesideEtcd,
-    /// Measuring the router beside HAProxy.
+    /// Benchmarking the router against HAProxy.
     BesideHaproxy,
-    /// Measuring databases beside Patroni.
+    /// Benchmarking databases against Patroni.
     BesidePatroni,
-    /// Measuring volumes beside Ceph.
+    /// Benchmarking volumes against Ceph.
     BesideCeph,
-    /// Measuring beside serf.
+    /// Benchmarking against serf.
     BesideSerf,
     /// Opening pages in tests.
     Browser,
     /// Opening the console in a second browser.
     Firefox,
-    /// Making a client of the API's description.
+    /// Generating a client from the OpenAPI document.
     OpenApi,
     /// Running OpenStack's clients, and building their guest.
     OpenStack,
@@ -74,7 +74,7 @@ pub enum Step {
     Upgrade,
 }
 
-/// Every package that any step needs: which, for what, and why. No name has a version: the machine's release chooses it.
+/// All required packages, as step, name and reason. Names have no version: the machine's release chooses it.
 const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesideCeph, "ceph-common", "creates Ceph's pool and image"),
     (Step::BesideCeph, "ceph-mon", "the peer that volumes are measured beside"),
@@ -250,7 +250,7 @@ const TABLE: &[(Step, &str, &str)] = &[
 /// version from its mirrors some time after the next one is there.
 const LISTS_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Families that Debian's releases version together: apt cannot mix them.
+/// Package families whose members must have matching versions: apt cannot mix them.
 const FAMILIES: [&str; 2] = ["qemu-*", "libvirt*"];
 
 /// Services that would listen on the machine after its next boot. Tests start their own instances.
@@ -320,7 +320,7 @@ fn is_installed(name: &str) -> bool {
     asked.is_ok_and(|statuses| statuses.lines().any(|status| status == "installed")) || is_provided(name)
 }
 
-/// NodeSource's `nodejs`, for example, includes `npm` and conflicts with Debian's.
+/// Whether another package already provides this one. NodeSource's `nodejs` includes `npm`, and conflicts with Debian's.
 fn is_provided(name: &str) -> bool {
     let all = output(Command::new("dpkg-query").args(["-W", "-f", "${db:Status-Status} ${Provides}\n"]));
     let all = all.unwrap_or_default();
@@ -329,7 +329,7 @@ fn is_provided(name: &str) -> bool {
     provided.any(|it| it.split(' ').next() == Some(name))
 }
 
-/// Says what a person can do on a machine where we cannot install.
+/// Fails with instructions if packages cannot be installed on this machine.
 fn require_apt(names: &[String]) -> Result<()> {
     if output(Command::new("apt-get").arg("--version")).is_err() {
         bail!(
@@ -342,7 +342,7 @@ fn require_apt(names: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Fetches the package lists when there are none or they are old; once a run, because it makes them new.
+/// Fetches the package lists if they are missing or old, and therefore at most once per run.
 pub fn update_lists() -> Result<()> {
     let fresh = fs::read_dir("/var/lib/apt/lists").into_iter().flatten().flatten().any(|entry| {
         let is_list = entry.file_name().to_string_lossy().contains("_Packages");
@@ -365,7 +365,7 @@ fn apt_install(words: &[String], options: &[&str]) -> Command {
     command
 }
 
-/// What apt would do; an error when it refuses.
+/// Simulates an installation. Returns apt's plan, or an error if apt refuses.
 fn simulate(words: &[String], options: &[&str]) -> Result<String> {
     output(apt_install(words, options).arg("--simulate"))
 }
@@ -377,9 +377,9 @@ fn removed(simulation: &str) -> Vec<&str> {
     names.filter(|name| !named(name)).collect()
 }
 
-/// Installs; what apt says goes to our stderr.
+/// Installs the packages. apt's output goes to our stderr.
 fn install_now(words: &[String]) -> Result<()> {
-    // Daemons that a package would start run per server, started by us: never on the machine itself.
+    // Packages must not start their daemons on the host. The tests start them on each emulated server.
     let mut command = apt_install(words, &[]);
     command.env("RUNLEVEL", "1").env("SYSTEMD_OFFLINE", "1");
     let status = command.stdin(Stdio::null()).stdout(std::io::stderr()).status();
@@ -389,8 +389,8 @@ fn install_now(words: &[String]) -> Result<()> {
     }
 }
 
-/// `NAME=VERSION` of installed packages of the families whose version no configured archive has, with
-/// the newest version that one has.
+/// Finds installed packages of the families whose version is in no configured archive. Returns each as
+/// `NAME=VERSION`, with the newest available version.
 fn newer_than_the_release() -> Result<Vec<String>> {
     let list = Command::new("dpkg-query")
         .args(["-W", "-f", "${db:Status-Status} ${Package} ${Version}\n"])
@@ -408,7 +408,7 @@ fn newer_than_the_release() -> Result<Vec<String>> {
     Ok(back)
 }
 
-/// From `apt-cache madison`: the newest version on offer, unless the installed one is on offer too.
+/// Returns the newest version in the output of `apt-cache madison`, or `None` if it also lists the installed one.
 fn version_to_go_back_to(offered: &str, installed: &str) -> Option<String> {
     let versions: Vec<_> = offered
         .lines()
@@ -425,7 +425,7 @@ fn version_to_go_back_to(offered: &str, installed: &str) -> Option<String> {
 pub fn unpack(name: &str, into: &Path) -> Result<()> {
     fs::create_dir_all(into).with_context(|| format!("{} cannot be made", into.display()))?;
     update_lists()?;
-    // As root apt warns when its own user may not write here; the download is checked all the same.
+    // Download as root, or apt warns that its own user cannot write here. The download is still verified.
     let options = ["-o", "APT::Sandbox::User=root", "--quiet", "download", name];
     scp_servers::run(Command::new("apt-get").current_dir(into).args(options))?;
     let archive = fs::read_dir(into)?

@@ -38,10 +38,10 @@ use crate::{
     released,
 };
 
-/// An old processor is cheaper to emulate, and offers no virtualisation, which is slower here than none.
+/// CPU models without KVM. An old model is cheaper to emulate, and nested KVM would be slower here than emulation.
 const WITHOUT_KVM: [&str; 2] = ["Westmere"; 2];
 
-/// Plays the day, and leaves nothing of it behind.
+/// Runs the scenario of an administrator's first day, and cleans up.
 pub fn first_day(debs: &[PathBuf]) -> Result<()> {
     play(debs, WITHOUT_KVM, bring_release, day)
 }
@@ -56,7 +56,7 @@ pub fn guests_under_kvm(debs: &[PathBuf]) -> Result<()> {
     play(debs, kvm::PROCESSORS, kvm::supply, kvm::steps)
 }
 
-/// `supply` adds files to the directory that the servers have at `/mnt`.
+/// Runs a scenario on two servers. `supply` adds files to the directory that they see at `/mnt`.
 fn play(
     debs: &[PathBuf],
     processors: [&str; 2],
@@ -73,7 +73,7 @@ fn play(
     })
 }
 
-/// A disk with the packages, and what else the administrator brings along.
+/// Builds a disk with the packages and the files from `supply`.
 fn bring(debs: &[PathBuf], supply: fn(&Path) -> Result<()>, dir: &Path) -> Result<PathBuf> {
     let files = dir.join("files");
     fs::create_dir(&files).with_context(|| format!("{} cannot be made", files.display()))?;
@@ -84,7 +84,7 @@ fn bring(debs: &[PathBuf], supply: fn(&Path) -> Result<()>, dir: &Path) -> Resul
     Ok(disk)
 }
 
-/// The first release, images and user data.
+/// Supplies the binaries of the first release, images and user data.
 fn bring_release(files: &Path) -> Result<()> {
     let release = released::binaries(released::FIRST)?;
     run(Command::new("install").arg("--strip").args([&release.scpd, &release.scpctl]).arg(files))?;

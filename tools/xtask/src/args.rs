@@ -5,7 +5,7 @@ use scp_acceptance::args::{Demo, Disk, Power};
 
 use crate::test;
 
-/// Long enough for libFuzzer to leave the seeds behind, short enough for every test run.
+/// Default fuzzing time: long enough for libFuzzer to get beyond the seeds, short enough for every test run.
 const FUZZ_SECONDS: u64 = 20;
 
 /// What a contributor and CI run.
@@ -139,7 +139,7 @@ pub struct Chaos {
     pub names: Vec<String>,
 }
 
-/// Reads the words after `cargo xtask`.
+/// Parses the arguments after `cargo xtask`.
 pub fn parse<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<Task, clap::Error> {
     Task::try_parse_from(["xtask"].into_iter().chain(words))
 }

@@ -24,7 +24,7 @@ use args::{MutantTarget, Task};
 
 /// The program, called by `main.rs`.
 pub fn main() -> ExitCode {
-    // The first call begins the count.
+    // The first call starts the clock.
     progress::seconds();
     match run(Task::parse()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -18,10 +18,10 @@ use scp_acceptance::{
 };
 use scp_servers::output;
 
-/// What shells look for, and the shell's name.
+/// The file name of each completion script, and its shell.
 const COMPLETIONS: [(&str, &str); 3] = [("scpctl", "bash"), ("_scpctl", "zsh"), ("scpctl.fish", "fish")];
 
-/// Builds them, and says where they are. Quickly: of the programs that tests use, which are slower and built in minutes.
+/// Builds the packages and prints their paths. `is_quick` uses the tests' binaries, which are slower but build in minutes.
 pub fn package(is_quick: bool) -> Result<()> {
     for package in build(is_quick)? {
         println!("{}", package.display());
@@ -35,7 +35,7 @@ pub fn iso(is_quick: bool) -> Result<()> {
     Ok(())
 }
 
-/// The two packages, `scpctl` first.
+/// Builds both packages, and returns their paths, `scpctl` first.
 fn build(is_quick: bool) -> Result<[PathBuf; 2]> {
     packages::install(&[Step::Build, Step::Package])?;
     let binaries = if is_quick { cargo::build_binaries()? } else { cargo::build_release()? };
@@ -51,14 +51,14 @@ fn build(is_quick: bool) -> Result<[PathBuf; 2]> {
     progress!("packing {version}");
     let mut pack = Command::new("dpkg-buildpackage");
     if is_quick {
-        // Larger than by xz, and much sooner packed and unpacked.
+        // zstd gives larger packages than xz, but packs and unpacks much faster.
         pack.env("DPKG_DEB_COMPRESSOR_TYPE", "zstd");
     }
     cargo::run(pack.args(["--build=binary", "--no-sign"]).current_dir(&source))?;
     Ok(["scpctl", "scpd"].map(|name| dir.join(format!("{name}_{version}_amd64.deb"))))
 }
 
-/// `debian/` with the unit, and beside it what was built.
+/// Prepares the source directory: `debian/` with the systemd unit, and the built files.
 fn lay_out(source: &Path, binaries: &Binaries) -> Result<()> {
     let built = source.join("built");
     let [completions, manual] = ["completions", "manual"].map(|name| built.join(name));
@@ -86,7 +86,7 @@ fn lay_out(source: &Path, binaries: &Binaries) -> Result<()> {
     fs::write(manual.join("scpd.8"), page).context("the manual page cannot be written")
 }
 
-/// Rises with each commit, so that what is newer replaces what is older.
+/// Returns the package version. It rises with each commit, so that newer packages replace older ones.
 fn version() -> Result<String> {
     let release = env!("CARGO_PKG_VERSION");
     Ok(format!("{release}+{}", of_commit("%cd", &["--date=format-local:%Y%m%d.%H%M"])?))

@@ -24,7 +24,7 @@ const FUZZ_SECONDS: u64 = 5;
 
 pub type TestStep = (&'static str, fn() -> Result<Counts>);
 
-/// In this order: what fails fast first, the demo and what needs its city last.
+/// The steps in order: those that fail fast come first; the demo and the steps that need its city come last.
 pub const STEPS: &[TestStep] = &[
     ("verify", || verify::sources().map(|()| ONE_PASSED)),
     ("tests", suites::tests),
@@ -51,7 +51,7 @@ pub const BESIDE: [&str; 1] = ["chaos"];
 /// priority, so the daemons of a second busy city would leave it almost no processor time.
 pub const LAST: [&str; 3] = ["demo", "story", "console"];
 
-/// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
+/// Steps that only `cargo xtask nightly` runs, because stronger regular tests mostly cover them.
 pub const NIGHTLY: &[TestStep] = &[
     ("doctests", suites::doc_tests),
     ("dependencies", || crate::dependencies::check().map(|()| ONE_PASSED)),
@@ -103,7 +103,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("shutdown", || demo_part(Part::Shutdown)),
 ];
 
-/// It needs no root and no servers. The step `tests` includes it.
+/// The tests that need no root and no servers. The step `tests` includes them.
 pub const QUICK: TestStep = ("quick", suites::quick);
 
 fn demo_part(part: Part) -> Result<Counts> {

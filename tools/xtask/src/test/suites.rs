@@ -81,6 +81,7 @@ pub fn doc_tests() -> Result<Counts> {
 }
 
 pub fn slow_tables() -> Result<Counts> {
+    scp_acceptance::web::install()?;
     cargo::use_programs_of_tests();
     cargo::build_binaries()?;
     let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);

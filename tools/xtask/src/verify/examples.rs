@@ -1,4 +1,4 @@
-//! Checks the source of `examples/`, the script that builds their guest, and the OpenStack tests, with each language's own checker.
+//! Checks the source of `examples/`, the script that builds their guest, the installer and the OpenStack tests, with each language's own checker.
 
 use std::{path::PathBuf, process::Command};
 
@@ -7,8 +7,10 @@ use scp_acceptance::cargo;
 
 use super::{Findings, tree::Tree};
 
-const DIRECTORIES: [&str; 3] =
-    ["examples/", "tools/acceptance/openstack/", "tools/acceptance/src/demo/pilots/"];
+const DIRECTORIES: [&str; 4] =
+    ["debian/installer/", "examples/", "tools/acceptance/openstack/", "tools/acceptance/src/demo/pilots/"];
+/// Path prefixes of tests that are linted, but need no type annotations.
+const UNTYPED: [&str; 2] = ["debian/installer/test.py", "tools/acceptance/src/debian/"];
 /// Path component of the third-party code that users install in the examples.
 const VENDORED: &str = "/node_modules/";
 const PYTHON_TOOLS: [&str; 2] = ["ruff==0.14.0", "mypy==1.18.2"];
@@ -31,11 +33,13 @@ pub fn sources_are_clean(tree: &Tree) -> Findings {
     ];
     let mut findings = Findings::new();
     for path in tree.files.keys().chain(&tree.others) {
-        if !DIRECTORIES.iter().any(|dir| path.starts_with(dir)) || path.contains(VENDORED) {
+        if !DIRECTORIES.iter().chain(&UNTYPED).any(|dir| path.starts_with(dir)) || path.contains(VENDORED) {
             continue;
         }
         for (_, words) in checkers.iter().filter(|(ending, _)| path.ends_with(ending)) {
-            findings.extend(check(words, path));
+            if !(words.contains(&"mypy") && UNTYPED.iter().any(|test| path.starts_with(test))) {
+                findings.extend(check(words, path));
+            }
         }
     }
     findings

@@ -21,12 +21,13 @@ systemctl --quiet enable systemd-networkd
 printf 'RESUME=none\nFSTYPE=ext4\n' >/etc/initramfs-tools/conf.d/scp
 echo AMD64UCODE_INITRAMFS=early >>/etc/default/amd64-microcode
 printf 'IUCODE_TOOL_INITRAMFS=early\nIUCODE_TOOL_SCANCPUS=no\n' >>/etc/default/intel-microcode
+echo efivarfs >>/etc/initramfs-tools/modules
 kernel=$(linux-version list)
 mkdir /live
 cp "/boot/vmlinuz-$kernel" /live/vmlinuz
 # The medium activates no array or volume group: that would write to disks, and keep them busy.
-chmod -x /usr/share/initramfs-tools/hooks/{iscsi,lvm2,mdadm}
+mv /usr/share/initramfs-tools/hooks/{iscsi,lvm2,mdadm} /run
 mkinitramfs -o /live/initrd.img "$kernel"
-chmod +x /usr/share/initramfs-tools/hooks/{iscsi,lvm2,mdadm}
+mv /run/{iscsi,lvm2,mdadm} /usr/share/initramfs-tools/hooks
 dpkg --purge live-boot live-boot-initramfs-tools
 [ -e "/boot/initrd.img-$kernel" ] || update-initramfs -c -k "$kernel"

@@ -85,6 +85,10 @@ class Tests(unittest.TestCase):
         }
         self.assertEqual({name: lines & (expected[name] | {"Address=10.0.0.11/24"}) for name, lines in files.items()}, expected)
 
+    def test_only_added_kernel_options_are_kept(self):
+        files = answers.system_files(parse("console = ttys1"), "boot=live --- nomodeset\n")
+        self.assertIn("LINUX='console=tty0 console=ttyS1,115200 nomodeset'\n", files["etc/default/grub"])
+
     def test_scpd_gets_its_address_if_there_is_no_gateway(self):
         self.assertEqual(answers.system_files(parse())["etc/default/scpd"], "SCPD_FLAGS=--listen 10.0.0.11\n")
         self.assertNotIn("etc/default/scpd", answers.system_files(parse("address = fd00::2/64", "gateway = fe80::1")))

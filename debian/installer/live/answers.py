@@ -3,6 +3,7 @@
 import codecs
 import ipaddress
 import re
+import shlex
 from typing import NamedTuple
 
 LABEL = "SCP-ANSWERS"
@@ -217,15 +218,17 @@ def network_files(answers):
     return {f"etc/systemd/network/50-{name}": text for name, text in files.items()}
 
 
-def system_files(answers):
+def system_files(answers, command_line=""):
     """Returns the text of each file that depends on the answers, by its path below the root."""
-    console = "" if answers["console"] == "tty0" else f"console=tty0 console={answers['console']},115200"
+    options = [] if answers["console"] == "tty0" else ["console=tty0", f"console={answers['console']},115200"]
+    # Hardware that needs a kernel option for the installer also needs it afterwards.
+    options += command_line.partition(" --- ")[2].split()
     login = "yes" if answers["ssh_password"] == "yes" else "prohibit-password"
     files = network_files(answers) | {
         "etc/hostname": f"{answers['name']}\n",
         "etc/default/keyboard": f'XKBMODEL="pc105"\nXKBLAYOUT="{answers["keyboard"]}"\nBACKSPACE="guess"\n',
         "etc/default/grub": "GRUB_DISTRIBUTOR=Debian\nGRUB_TIMEOUT=3\nGRUB_TERMINAL=console\n"
-        f'GRUB_CMDLINE_LINUX_DEFAULT="quiet"\nGRUB_CMDLINE_LINUX="{console}"\n',
+        f'GRUB_CMDLINE_LINUX_DEFAULT="quiet"\nGRUB_CMDLINE_LINUX={shlex.quote(" ".join(options))}\n',
         "etc/ssh/sshd_config.d/scp.conf": f"PermitRootLogin {login}\n",
     }
     if answers["ssh_key"]:

@@ -39,6 +39,8 @@ uuid=$(blkid --probe --output value --match-tag UUID "$root")
 mount --mkdir -t ext4 "$root" /target
 
 echo "3/5 Copying the system"
+# A serial console reports no width, which would hide the progress bar.
+[ "$(stty -F /dev/tty size)" != "0 0" ] || stty -F /dev/tty rows 24 cols 80
 unsquashfs -quiet -force -dest /target $medium/filesystem.squashfs
 
 echo "4/5 Configuring the server, and generating its keys"
@@ -52,7 +54,7 @@ in_target chpasswd "${options[@]}" <<<"root:$password"
 systemd-id128 new >/target/etc/machine-id
 in_target ssh-keygen -A >/dev/null
 (umask 077 && echo "InitiatorName=iqn.1993-08.org.debian:01:$(systemd-id128 new)" >/target/etc/iscsi/initiatorname.iscsi)
-in_target setupcon --save-only --keyboard-only
+in_target setupcon --save-only
 
 echo "5/5 Installing the boot loader"
 in_target scp-boot-disks register

@@ -17,7 +17,7 @@ def install(answers):
     current = probe.disks(probe.block_devices())
     require(all(it in current for it in answers["disks"]), "the disks have changed since you selected them")
     with tempfile.TemporaryDirectory() as files:
-        for name, text in system_files(answers).items():
+        for name, text in system_files(answers, Path("/proc/cmdline").read_text()).items():
             Path(files, name).parent.mkdir(parents=True, exist_ok=True)
             Path(files, name).write_text(text)
         form = "hash" if HASH.fullmatch(answers["password"]) else "plain"
@@ -49,7 +49,9 @@ def main():
         except Invalid as error:
             dialogs.message("No disk was changed", f"Cannot install: {error}.\n\nCorrect that, and press Enter to try again.")
         except (OSError, subprocess.CalledProcessError) as error:
-            input(f"\n{error}\nThe installation FAILED; the cause is above. Press Enter to start again.")
+            print(f"\n{error}\nThe installation FAILED; the cause is above.")
+            if input("Press Enter to start again, or type shell to investigate: ").strip() == "shell":
+                subprocess.run(["bash"], check=False)
 
 
 if __name__ == "__main__":

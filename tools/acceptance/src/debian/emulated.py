@@ -14,7 +14,9 @@ import time
 from pathlib import Path
 
 # The limit of every wait. A minute of emulation takes seconds on a real server.
-WITHIN_S = 1800
+WITHIN_S = 3600
+# With an Intel model the kernel isolates its page tables, which is very slow to emulate.
+PROCESSOR = "Opteron_G3,-svm,-misalignsse,+ssse3,+sse4.1,+sse4.2,+aes,+pclmulqdq"
 TUNSETIFF, TAP_WITHOUT_HEADER = 0x400454CA, 0x1002
 ESCAPES = re.compile(r"\x1b(\[[0-9;?!]*[a-zA-Z]|[()].)|[\x0e\x0f\r]")
 STARTED = time.monotonic()
@@ -62,7 +64,7 @@ class Server:
         """The CD or the first stick comes first in the boot order. A reboot ends QEMU."""
         self.cut_power()
         progress(f"{self.name} starts by {firmware} with {disks}")
-        words = "qemu-system-x86_64 -accel tcg -cpu Westmere -m 4096 -nodefaults -no-reboot -vga std -display none -serial stdio"
+        words = f"qemu-system-x86_64 -accel tcg -cpu {PROCESSOR} -m 4096 -nodefaults -no-reboot -vga std -display none -serial stdio"
         words += f" -monitor unix:{self.name}.monitor,server,nowait -device virtio-rng-pci -M q35"
         if firmware == "uefi":
             if not Path(f"{self.name}.nvram").exists():
@@ -81,7 +83,8 @@ class Server:
             words += f" -drive if=none,id=s{at},file={stick} -device usb-storage,drive=s{at}" + ("" if at or cd else ",bootindex=0")
         words += f" -drive if=none,id=cd,media=cdrom,format=raw,file={cd} -device ide-cd,drive=cd,bootindex=0" if cd else ""
         with self.log.open("wb") as log:
-            self.qemu = subprocess.Popen(words.split(), stdin=subprocess.PIPE, stdout=log, pass_fds=[it.fileno() for it in self.ports])
+            ports = [it.fileno() for it in self.ports]
+            self.qemu = subprocess.Popen(words.split(), stdin=subprocess.PIPE, stdout=log, pass_fds=ports, start_new_session=True)
         self.seen = 0
 
     def is_on(self):
@@ -127,9 +130,12 @@ class Server:
         found = self.until(pattern, search, 1)
         progress(f"{self.name} shows {pattern}")
         self.seen = found.end()
+        self.type(keys)
+        return found
+
+    def type(self, keys):
         self.qemu.stdin.write(keys.encode())
         self.qemu.stdin.flush()
-        return found
 
     def ssh(self, command, stdin=subprocess.DEVNULL):
         progress(f"{self.name}# {command}")

@@ -23,6 +23,11 @@ PASSWORD = "correct $horse: #7"
 GATEWAY, VLAN = "192.0.2.254", 7
 MIRROR = ["n1a", "n1b"]
 DOWN = "\x1b[B"
+# Emulation is several times slower with random addresses, mitigations and the BPF security module, and exceeds systemd's limits.
+KERNEL_OPTIONS = (
+    "norandmaps mitigations=off lsm=lockdown,yama,apparmor cryptomgr.notests nowatchdog tsc=reliable init_on_alloc=0 "
+    "systemd.default_timeout_start_sec=900 systemd.default_device_timeout_sec=900"
+)
 
 
 def new_disk(name, size="40G", backing=None, backing_format="qcow2"):
@@ -34,25 +39,39 @@ def is_blank(disk):
     return not any(it["data"] for it in json.loads(run("qemu-img", "map", "--force-share", "--output=json", disk)))
 
 
+def start_installer(server, entry):
+    """Adds the kernel options in GRUB's editor, whose keys are Ctrl-N for down, Ctrl-E for end and Ctrl-X for boot."""
+    server.expect("COM2", "\x0e" * entry + "e")
+    server.expect("installer tty", "\x0e\x0e\x05")
+    server.type(f" {KERNEL_OPTIONS}\x18")
+    server.expect("Starting the installer")
+
+
 def wait_for_boot(server):
     server.expect(f"{server.name} login:")
     server.until("SSH", lambda: server.ssh("hostname") == server.name)
     server.ssh("systemctl is-system-running --wait || ! systemctl --failed >&2")
 
 
-def start(*servers):
+def power_on(*servers):
     """Boots those that are off. Each still has its medium, which must start the installed system."""
     for server in servers:
         if not server.is_on():
             server.power_on(*(("uefi", MIRROR, ["stick"]) if server.number == 1 else ("bios", ["n2a"], ["answers"], "scp.iso")))
-            wait_for_boot(server)
+
+
+def start(*servers):
+    power_on(*servers)
+    for server in servers:
+        server.seen = 0
+        wait_for_boot(server)
 
 
 def dialogs(n1, _):
     # The stick is writable and as large as a disk. The third disk is not selected.
     disks = [new_disk("n1a"), new_disk("n1b", "41G"), new_disk("spare")]
     n1.power_on("uefi", disks, [new_disk("stick", backing="scp.iso", backing_format="raw")])
-    n1.expect("COM2", "1")
+    start_installer(n1, 1)
     n1.expect("Keyboard.*Back", "\r")
     assert "sda" not in n1.expect("System disks.*vdc.*Back", f" {DOWN} \r")[0], "the medium is offered"
     for title, keys in [
@@ -63,14 +82,16 @@ def dialogs(n1, _):
         n1.expect(f"{title}.*Ok", f"{keys}\r")
     n1.expect("Erase and install.*Ok")
     assert all(map(is_blank, disks)), "a disk was written before the confirmation"
-    n1.expect("", "erase\r")
+    n1.type("erase\r")
     n1.expect("Press Enter to restart.*Ok", "\r")
     n1.wait_for_end()
     assert is_blank("spare")
 
 
-def first_boot(n1, _):
-    n1.power_on("uefi", MIRROR, ["stick"])
+def first_boot(n1, n2):
+    if n2.qemu:
+        n2.wait_for_end()
+    power_on(n1, n2)
     n1.expect("Start the installed server")
     n1.expect("n1 login:", "root\r")
     n1.expect("Password:", f"{PASSWORD}\r")
@@ -96,6 +117,7 @@ def grub_update(n1, _):
 
 
 def answer_file(_, n2):
+    """Starts the installation, which continues beside the next stage."""
     answers = {
         "name": "n2", "disks": "n2a", "address": "dhcp", "keyboard": "pt", "ntp": GATEWAY, "console": "ttyS0", "erase": "yes",
         "password": run("openssl", "passwd", "-6", PASSWORD), "ssh_key": Path("key.pub").read_text().strip(),
@@ -105,12 +127,15 @@ def answer_file(_, n2):
     run("mkfs.fat", "-C", "-n", "SCP-ANSWERS", "answers.fat", "8192")
     run("mcopy", "-i", "answers.fat", "answers.txt", "::")
     n2.power_on("bios", [new_disk("n2a")], [new_disk("answers", "8M", "answers.fat", "raw")], "scp.iso")
-    n2.wait_for_end()
+    n2.expect("executed automatically")
+    n2.seen = 0
+    start_installer(n2, 0)
 
 
-def no_reinstallation(_, n2):
+def no_reinstallation(n1, n2):
+    n1.cut_power()
     n2.power_on("bios", ["n2a"], ["answers"], "scp.iso")
-    n2.expect("COM2", "1")
+    start_installer(n2, 2)
     n2.expect("AN INSTALLED SERVER.*To continue")
     n2.cut_power()
 
@@ -199,8 +224,8 @@ def replacement(n1, n2):
 
 
 STAGES = [
-    dialogs, first_boot, grub_update, answer_file, no_reinstallation, identities, create, join, shop,
-    without_second_disk, without_first_disk, replacement,
+    answer_file, dialogs, first_boot, grub_update, identities, create, join, shop,
+    without_second_disk, without_first_disk, replacement, no_reinstallation,
 ]
 
 

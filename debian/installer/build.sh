@@ -93,6 +93,8 @@ add_file_systems() {
     copy "$here/live" "$live/usr/lib/scp-installer"
     mv "$live/usr/lib/scp-installer/scp-installer.service" "$live/etc/systemd/system"
     for rules in 64-md-raid-assembly 69-lvm; do ln -s /dev/null "$live/etc/udev/rules.d/$rules.rules"; done
+    # udev starts mdmonitor for a new mirror, and its timers would start the rest of the system during the installation.
+    ln -s /dev/null "$live/etc/systemd/system/mdmonitor.service"
     cp -r "$generic/live" "$tree/scp"
     umount --recursive "$root/proc" "$root/run"
     mksquashfs "$live" "$tree/scp/installer.squashfs" -quiet -no-progress

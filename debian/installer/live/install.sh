@@ -7,7 +7,7 @@ IFS= read -r password
 in_target() { chroot /target "$@"; }
 release() {
     if mountpoint -q /target; then umount --recursive /target; fi
-    if [ -e $array ]; then udevadm settle && mdadm --quiet --stop $array; fi
+    if [ -e $array ]; then udevadm settle && mdadm --stop $array; fi
 }
 trap release EXIT
 
@@ -44,7 +44,7 @@ echo "3/5 Copying the system"
 unsquashfs -quiet -force -dest /target $medium/filesystem.squashfs
 
 echo "4/5 Configuring the server, and generating its keys"
-for dir in dev proc sys run; do mount --rbind --make-rslave /$dir /target/$dir; done
+for dir in dev proc sys run; do mount --rbind /$dir /target/$dir; done
 cp -r "$files/." /target
 echo "UUID=$uuid / ext4 errors=remount-ro 0 1" >/target/etc/fstab
 [ $type != raid ] || mdadm --detail --brief $array >>/target/etc/mdadm/mdadm.conf

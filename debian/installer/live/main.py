@@ -16,14 +16,15 @@ from answers import HASH, Invalid, is_unattended, parse, require, system_files
 def install(answers):
     current = probe.disks(probe.block_devices())
     require(all(it in current for it in answers["disks"]), "the disks have changed since you selected them")
-    with tempfile.TemporaryDirectory() as files:
+    with tempfile.TemporaryDirectory(dir="/run") as files:
         for name, text in system_files(answers, Path("/proc/cmdline").read_text()).items():
             Path(files, name).parent.mkdir(parents=True, exist_ok=True)
             Path(files, name).write_text(text)
         form = "hash" if HASH.fullmatch(answers["password"]) else "plain"
         script = [Path(__file__).with_name("install.sh"), files, form, *(f"/dev/{it.name}" for it in answers["disks"])]
         print("\033[H\033[2J", end="", flush=True)
-        subprocess.run(script, input=f"{answers['password']}\n", text=True, check=True)
+        # Shared mounts would propagate to udev's namespace, and keep the new file system mounted there.
+        subprocess.run(["unshare", "--mount", *script], input=f"{answers['password']}\n", text=True, check=True)
 
 
 def attempt():

@@ -75,14 +75,14 @@ install_platform() {
 
 add_boot_loaders() {
     local efi=$tree/EFI/BOOT
-    mkdir -p "$tree"/{.disk,boot/grub} "$efi"
-    # Debian's signed GRUB finds its medium by this file.
-    echo "Storm Cloud Platform $(dpkg-deb --field "${debs[0]}" Version)" >"$tree/.disk/info"
+    mkdir -p "$tree"/{EFI/debian,boot/grub} "$efi"
     cp -r "$here/grub.cfg" "$root/usr/lib/grub/i386-pc" "$tree/boot/grub"
     inside grub-mkimage -O i386-pc-eltorito -p /boot/grub biosdisk iso9660 >"$tree/boot/grub/bios.img"
     cp "$root/usr/lib/shim/shimx64.efi.signed" "$efi/BOOTX64.EFI"
     cp "$root/usr/lib/shim/mmx64.efi.signed" "$efi/mmx64.efi"
-    cp "$root/usr/lib/grub/x86_64-efi-signed/gcdx64.efi.signed" "$efi/grubx64.efi"
+    # This is the signed GRUB for disks: the one for CDs cannot read a mirror, so it would miss an installed server.
+    cp "$root/usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed" "$efi/grubx64.efi"
+    printf 'search --file --set=root /scp/installer.squashfs\nconfigfile /boot/grub/grub.cfg\n' >"$tree/EFI/debian/grub.cfg"
     mkfs.fat -C "$work/efi.img" 8192 >/dev/null
     mcopy -s -i "$work/efi.img" "$tree/EFI" ::
 }

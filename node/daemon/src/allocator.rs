@@ -174,7 +174,9 @@ mod tests {
             .map(|_| {
                 let sender = sender.clone();
                 thread::spawn(move || {
-                    let address = black_box(Vec::<u8>::with_capacity(4 << 20)).as_ptr().addr();
+                    let block = black_box(Vec::<u8>::with_capacity(4 << 20));
+                    let address = block.as_ptr().addr();
+                    drop(block);
                     sender.send(address).unwrap();
                     thread::park();
                 });

@@ -1,5 +1,6 @@
 """Emulated servers with firmware, disks and a screen, for installer.py. They reach only a bridge in the test's namespace."""
 
+import base64
 import contextlib
 import fcntl
 import os
@@ -72,6 +73,10 @@ class Server:
             words += ",smm=on -global driver=cfi.pflash01,property=secure,value=on"
             words += " -drive if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.ms.fd"
             words += f" -drive if=pflash,format=raw,file={self.name}.nvram"
+        # On a busy machine, udev needs more than the 120 seconds that the network gets to start.
+        unit = "systemd-networkd-wait-online"
+        patience = base64.b64encode(f"[Service]\nExecStart=\nExecStart=/usr/lib/systemd/{unit} --timeout={WITHIN_S}\n".encode())
+        words += f" -smbios type=11,value=io.systemd.credential.binary:systemd.unit-dropin.{unit}.service={patience.decode()}"
         for at, disk in enumerate(disks):
             words += f" -drive if=none,id=d{at},format=qcow2,cache=unsafe,discard=unmap,detect-zeroes=unmap,file={disk}"
             words += f" -device virtio-blk-pci,drive=d{at},serial={disk}" + (f",bootindex={at + 1}" if sticks or cd else "")
@@ -140,6 +145,8 @@ class Server:
     def ssh(self, command, stdin=subprocess.DEVNULL):
         progress(f"{self.name}# {command}")
         options = "-F none -i key -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error"
+        # One connection for each boot, because a login costs many seconds.
+        options += f" -o ControlMaster=auto -o ControlPersist=yes -o ControlPath={self.name}-{self.qemu.pid}.ssh"
         return run("ssh", *options.split(), f"root@{self.address}", command, stdin=stdin, timeout=WITHIN_S)
 
     def shows(self, command, text):

@@ -53,6 +53,15 @@ def wait_for_boot(server):
     server.ssh("systemctl is-system-running --wait || ! systemctl --failed >&2")
 
 
+def log_in(server):
+    """Returns false if the login exceeds its 60 seconds, as it does on a busy machine."""
+    server.expect(f"{server.name} login: $", "root\r")
+    if server.expect("Password:|timed out")[0] != "Password:":
+        return False
+    server.type(f"{PASSWORD}\r")
+    return server.expect("root@|timed out|Login incorrect")[0] == "root@"
+
+
 def power_on(*servers):
     """Boots those that are off. Each still has its medium, which must start the installed system."""
     for server in servers:
@@ -93,9 +102,9 @@ def first_boot(n1, n2):
         n2.wait_for_end()
     power_on(n1, n2)
     n1.expect("Start the installed server")
-    n1.expect("n1 login:", "root\r")
-    n1.expect("Password:", f"{PASSWORD}\r")
-    n1.expect("root@n1", f"echo '{Path('key.pub').read_text().strip()}' >.ssh/authorized_keys; exit\r")
+    n1.expect("fingerprint")
+    n1.until("the login", lambda: log_in(n1))
+    n1.type(f"echo '{Path('key.pub').read_text().strip()}' >.ssh/authorized_keys; exit\r")
     wait_for_boot(n1)
     n1.shows("dmesg", "Secure boot enabled")
     n1.shows("cat /proc/mdstat", "[UU]")

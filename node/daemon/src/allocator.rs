@@ -47,7 +47,7 @@ pub fn configure() {
     unsafe {
         libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
         mallopt(M_ARENA_MAX, 1);
-        // Reuse the buffers of a transfer instead of mapping each anew.
+        // Reuse the buffers of a transfer instead of mapping each one again.
         mallopt(M_MMAP_THRESHOLD, 16 << 20);
         mallopt(M_TRIM_THRESHOLD, 64 << 20);
     }

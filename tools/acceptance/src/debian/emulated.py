@@ -147,6 +147,7 @@ class Server:
         options = "-F none -i key -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error"
         # One connection for each boot, because a login costs many seconds.
         options += f" -o ControlMaster=auto -o ControlPersist=yes -o ControlPath={self.name}-{self.qemu.pid}.ssh"
+        options += " -o ServerAliveInterval=120"
         return run("ssh", *options.split(), f"root@{self.address}", command, stdin=stdin, timeout=WITHIN_S)
 
     def shows(self, command, text):

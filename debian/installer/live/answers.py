@@ -4,7 +4,7 @@ import codecs
 import ipaddress
 import re
 import shlex
-from typing import NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 LABEL = "SCP-ANSWERS"
 FILE = "answers.txt"
@@ -47,23 +47,29 @@ class Interface(NamedTuple):
 
 
 class Hardware(NamedTuple):
-    disks: list
-    interfaces: list
+    disks: list[Disk]
+    interfaces: list[Interface]
     console: str = "tty0"
 
 
-def require(condition, message):
+Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+Device = TypeVar("Device", Disk, Interface)
+# The validated value of each key in DEFAULTS.
+Answers = dict[str, Any]
+
+
+def require(condition: object, message: str) -> None:
     if not condition:
         raise Invalid(message)
 
 
-def words(text):
+def words(text: str) -> list[str]:
     return re.findall(r"[^\s,;]+", text)
 
 
-def select(devices, names):
+def select(devices: list[Device], names: list[str]) -> list[Device]:
     """Returns the devices with these names or ids."""
-    selected = []
+    selected: list[Device] = []
     for name in names:
         spellings = {name.lower().removeprefix("/dev/"), name.lower().replace("-", ":")} - {""}
         found = [it for it in devices if spellings & {it.name.lower(), it.id.lower()}]
@@ -74,7 +80,7 @@ def select(devices, names):
     return selected
 
 
-def ip(text):
+def ip(text: str) -> Address:
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -84,12 +90,12 @@ def ip(text):
     return address
 
 
-def is_host_of(address, network):
+def is_host_of(address: Address, network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
     is_edge = network.num_addresses > 2 and address in (network.network_address, network.broadcast_address)
     return address in network and not is_edge
 
 
-def static_address(text):
+def static_address(text: str) -> ipaddress.IPv4Interface | ipaddress.IPv6Interface:
     host, slash, prefix = text.partition("/")
     require(slash, "enter dhcp, or an address with its prefix length, such as 10.0.0.11/24")
     try:
@@ -100,7 +106,7 @@ def static_address(text):
     return address
 
 
-def validate(key, text, earlier, hardware):
+def validate(key: str, text: str, earlier: Answers, hardware: Hardware) -> object:
     """Returns the value of one answer. An address of None means DHCP."""
     require(text.replace("\t", " ").isprintable(), "the value has an invisible character; type it again")
     match key:
@@ -149,21 +155,24 @@ def validate(key, text, earlier, hardware):
     return None
 
 
-def unquote(key, text):
+def unquote(key: str, text: str) -> str:
     if closing := QUOTES.get(text[:1]):
         quoted = re.fullmatch(rf".(.*?){closing}\s*(\s#.*)?", text)
-        require(quoted, "put the whole value into one pair of quotes")
+        if not quoted:
+            raise Invalid("put the whole value into one pair of quotes")
         return quoted[1]
     value = re.split(r"(?:^|\s)#", text)[0].strip()
     require(key != "password" or value == text, "put the password into quotes, because # starts a comment")
     return value
 
 
-def parse(data, hardware):
+def parse(data: bytes, hardware: Hardware) -> Answers:
     """Returns all answers from the bytes of an answer file."""
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     lines = re.split("\r\n|\r|\n", data.decode("utf-16" if is_utf16 else "utf-8-sig", "replace"))
-    texts, places, answers = {}, {}, {}
+    texts: dict[str, str] = {}
+    places: dict[str, str] = {}
+    answers: Answers = {}
     try:
         for number, line in enumerate(map(str.strip, lines), 1):
             if not line or line.startswith(("#", ";")):
@@ -178,18 +187,18 @@ def parse(data, hardware):
         for key, default in DEFAULTS.items():
             place = f"{places[key]}, {key}" if key in places else key
             require(key in texts or default is not None, f"add the line {key} = VALUE")
-            answers[key] = validate(key, texts.get(key, default), answers, hardware)
+            answers[key] = validate(key, texts.get(key, default or ""), answers, hardware)
     except Invalid as error:
         raise Invalid(f"{FILE}, {place}: {error}") from None
     return answers
 
 
-def is_unattended(answers, hardware):
+def is_unattended(answers: Answers, hardware: Hardware) -> bool:
     """A forgotten answer file must not reinstall a server, whichever disks it names."""
     return answers["erase"] == "yes" and not any(disk.is_installed for disk in hardware.disks)
 
 
-def network_files(answers):
+def network_files(answers: Answers) -> dict[str, str]:
     """Returns systemd-networkd's files for the stack of interfaces, optional bond and optional VLAN."""
     files = {}
     # Interfaces are matched by MAC address, because their names can change when a PCI device is removed.
@@ -218,7 +227,7 @@ def network_files(answers):
     return {f"etc/systemd/network/50-{name}": text for name, text in files.items()}
 
 
-def system_files(answers, command_line=""):
+def system_files(answers: Answers, command_line: str = "") -> dict[str, str]:
     """Returns the text of each file that depends on the answers, by its path below the root."""
     options = [] if answers["console"] == "tty0" else ["console=tty0", f"console={answers['console']},115200"]
     # Hardware that needs a kernel option for the installer also needs it afterwards.

@@ -2,8 +2,9 @@
 
 import subprocess
 import textwrap
+from collections.abc import Sequence
 
-from answers import DEFAULTS, KEYBOARDS, PASSWORD_LENGTH_MIN, Invalid, require, validate, words
+from answers import DEFAULTS, KEYBOARDS, PASSWORD_LENGTH_MIN, Answers, Hardware, Invalid, require, validate, words
 
 QUESTIONS = {
     "keyboard": ("Keyboard", "Select the layout of this server's keyboard."),
@@ -32,7 +33,7 @@ class Back(Exception):
     """The user pressed Back or Escape."""
 
 
-def show(kind, title, text, arguments=(), options=(), rows=1):
+def show(kind: str, title: str, text: str, arguments: Sequence[str] = (), options: Sequence[str] = (), rows: int = 1) -> str:
     height = min(23, 7 + rows + sum(len(textwrap.wrap(line, 70)) or 1 for line in text.split("\n")))
     command = ["whiptail", "--backtitle", "Storm Cloud Platform", "--title", title, "--cancel-button", "Back", *options]
     done = subprocess.run([*command, kind, "--", text, str(height), "78", *arguments], stderr=subprocess.PIPE, text=True, check=False)
@@ -41,11 +42,11 @@ def show(kind, title, text, arguments=(), options=(), rows=1):
     return done.stderr
 
 
-def message(title, text):
+def message(title: str, text: str) -> None:
     show("--msgbox", title, text)
 
 
-def ask(key, previous, hardware):
+def ask(key: str, previous: str, hardware: Hardware) -> str:
     """Returns the text of one answer, as an answer file would have it."""
     title, text = QUESTIONS[key]
     if key in MENUS:
@@ -68,7 +69,7 @@ def ask(key, previous, hardware):
     return show("--inputbox", title, text, [previous]).strip()
 
 
-def confirm(answers):
+def confirm(answers: Answers) -> None:
     """Returns only if the user agrees to erase the disks."""
     network = [" + ".join(it.name for it in answers["interfaces"]), answers["bond"], answers["vlan"] and f"VLAN {answers['vlan']}"]
     lines = [f"Name:    {answers['name']}", f"Network: {', '.join(filter(None, network))}"]
@@ -78,7 +79,7 @@ def confirm(answers):
         pass
 
 
-def is_asked(key, answers):
+def is_asked(key: str, answers: Answers) -> bool:
     if key == "bond":
         return len(answers["interfaces"]) > 1
     if key in ("gateway", "dns"):
@@ -86,9 +87,10 @@ def is_asked(key, answers):
     return key in QUESTIONS
 
 
-def interview(hardware):
+def interview(hardware: Hardware) -> Answers:
     """Returns all answers after the user has confirmed them."""
-    keys, answers, answered, at = list(DEFAULTS), {}, [], 0
+    answers: Answers = {}
+    keys, answered, at = list(DEFAULTS), [], 0
     texts = {"interfaces": next((it.name for it in hardware.interfaces if it.is_connected), "")}
     while True:
         try:
@@ -101,7 +103,7 @@ def interview(hardware):
                 answers[key] = validate(key, texts[key], answers, hardware)
                 answered.append(at)
             else:
-                answers[key] = validate(key, DEFAULTS[key], answers, hardware)
+                answers[key] = validate(key, DEFAULTS[key] or "", answers, hardware)
             if key == "keyboard" and not hardware.console.startswith("ttyS"):
                 keymap = subprocess.check_output(["ckbcomp", "-compact", answers[key]], stderr=subprocess.DEVNULL)
                 subprocess.run(["loadkeys", "--quiet", "--unicode"], input=keymap, check=True)

@@ -17,7 +17,7 @@ echo "1/5 Checking the installation medium"
 echo "2/5 Partitioning ${disks[*]}"
 # 1 GiB holds the boot partitions, and leaves a margin for a slightly smaller replacement disk.
 size_mib=$(($(blockdev --getsize64 "${disks[@]}" | sort -n | head -n 1) / 1048576 - 1024))
-# shellcheck source=../system/usr/libexec/scp-system/disks.sh
+# shellcheck source=/dev/null
 . /usr/libexec/scp-system/disks.sh
 type=linux members=()
 [ ${#disks[@]} = 1 ] || type=raid

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import dialogs
 import probe
-from answers import HASH, Invalid, is_unattended, parse, require, system_files
+from answers import HASH, Answers, Invalid, is_unattended, parse, require, system_files
 
 
-def install(answers):
+def install(answers: Answers) -> None:
     current = probe.disks(probe.block_devices())
     require(all(it in current for it in answers["disks"]), "the disks have changed since you selected them")
     with tempfile.TemporaryDirectory(dir="/run") as files:
@@ -21,13 +21,13 @@ def install(answers):
             Path(files, name).parent.mkdir(parents=True, exist_ok=True)
             Path(files, name).write_text(text)
         form = "hash" if HASH.fullmatch(answers["password"]) else "plain"
-        script = [Path(__file__).with_name("install.sh"), files, form, *(f"/dev/{it.name}" for it in answers["disks"])]
+        script = [str(Path(__file__).with_name("install.sh")), files, form, *(f"/dev/{it.name}" for it in answers["disks"])]
         print("\033[H\033[2J", end="", flush=True)
         # Shared mounts would propagate to udev's namespace, and keep the new file system mounted there.
         subprocess.run(["unshare", "--mount", *script], input=f"{answers['password']}\n", text=True, check=True)
 
 
-def attempt():
+def attempt() -> None:
     print("Looking for disks and network interfaces...", flush=True)
     hardware, data, answers = probe.hardware(), probe.answer_file(), None
     if data is not None:
@@ -43,7 +43,7 @@ def attempt():
                     "The login screen will show an address and a code for your browser.")
 
 
-def main():
+def main() -> None:
     while True:
         try:
             return attempt()

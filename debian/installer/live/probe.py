@@ -5,29 +5,32 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 from answers import FILE, LABEL, Disk, Hardware, Interface, require
 
 DISK_GB_MIN = 16
 # Time for links to negotiate, and for USB sticks to appear.
 SETTLE_S = 6
+# A device in lsblk's JSON output.
+BlockDevice = dict[str, Any]
 
 
-def block_devices():
+def block_devices() -> list[BlockDevice]:
     columns = "NAME,TYPE,SIZE,RO,MODEL,SERIAL,TRAN,FSTYPE,LABEL,PARTLABEL,MOUNTPOINT"
-    return json.loads(subprocess.check_output(["lsblk", "--json", "--bytes", "--output", columns]))["blockdevices"]
+    return list(json.loads(subprocess.check_output(["lsblk", "--json", "--bytes", "--output", columns]))["blockdevices"])
 
 
-def flatten(devices):
+def flatten(devices: list[BlockDevice]) -> list[BlockDevice]:
     return [part for device in devices for part in [device, *flatten(device.get("children", []))]]
 
 
-def label(device):
+def label(device: BlockDevice) -> str:
     """Some programs that write CDs replace hyphens with underscores."""
     return (device["label"] or "").upper().replace("_", "-")
 
 
-def disks(devices):
+def disks(devices: list[BlockDevice]) -> list[Disk]:
     """Returns the disks that may be erased, from lsblk's tree: never the medium, or the stick with the answers."""
     found = []
     for device in devices:
@@ -44,7 +47,7 @@ def disks(devices):
     return found
 
 
-def hardware():
+def hardware() -> Hardware:
     # A device that never settles must not prevent the installation on others.
     subprocess.run(["udevadm", "settle"], check=False)
     ports = sorted(it.parent for it in Path("/sys/class/net").glob("*/device"))
@@ -59,7 +62,7 @@ def hardware():
     return found
 
 
-def answer_file():
+def answer_file() -> bytes | None:
     """Returns the answer file's bytes, or None if no volume has the label."""
     volumes = [it["name"] for it in flatten(block_devices()) if label(it) == LABEL and not it.get("children")]
     if not volumes:

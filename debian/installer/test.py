@@ -28,8 +28,8 @@ def network(*lines):
 
 
 def device(name, **facts):
-    empty = dict.fromkeys(["ro", "model", "serial", "tran", "fstype", "label", "partlabel", "mountpoint"])
-    return empty | {"name": name, "type": "disk", "size": 10**11} | facts
+    empty = dict.fromkeys(["ro", "model", "serial", "tran", "fstype", "label", "partlabel", "mountpoint", "wwn"])
+    return empty | {"name": name, "type": "disk", "size": 10**11, "log-sec": 512} | facts
 
 
 class Tests(unittest.TestCase):
@@ -63,6 +63,15 @@ class Tests(unittest.TestCase):
         self.assertFalse(answers.is_unattended(parse("erase = yes"), installed))
         self.assertFalse(answers.is_unattended(parse("erase ="), HARDWARE))
         self.assertFalse(answers.is_unattended(parse(), HARDWARE))
+
+    def test_disks_that_would_not_boot_the_new_system_are_refused(self):
+        a, b, twin = probe.disks([device("sda", wwn="1"), device("sdb"), device("sdc", wwn="1")])
+        large, old = b._replace(sector_bytes=4096), b._replace(is_installed=True)
+        refused = {"changed": ([a], [b]), "one disk": ([a, twin],) * 2, "BIOS": ([large],) * 2, "server on sdb": ([a], [a, old])}
+        for cause, (selected, current) in refused.items():
+            self.assertRaisesRegex(answers.Invalid, cause, answers.check_disks, selected, current, False)
+        answers.check_disks([a, old], [a, old, twin], False)
+        answers.check_disks([large], [large], True)
 
     def test_media_are_not_offered(self):
         devices = [

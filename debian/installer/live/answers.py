@@ -38,6 +38,8 @@ class Disk(NamedTuple):
     id: str  # The serial number.
     description: str
     is_installed: bool = False
+    wwn: str | None = None
+    sector_bytes: int = 512
 
 
 class Interface(NamedTuple):
@@ -191,6 +193,15 @@ def parse(data: bytes, hardware: Hardware) -> Answers:
     except Invalid as error:
         raise Invalid(f"{FILE}, {place}: {error}") from None
     return answers
+
+
+def check_disks(selected: list[Disk], current: list[Disk], is_uefi: bool) -> None:
+    """Refuses disks that the user has not seen, or from which the new system would not boot reliably."""
+    require(all(it in current for it in selected), "the disks have changed since you selected them")
+    require(len({it.wwn or it.name for it in selected}) == len(selected), "both paths lead to one disk; select another")
+    require(is_uefi or all(it.sector_bytes == 512 for it in selected), "BIOS cannot boot from 4 KiB sectors; boot by UEFI")
+    old = " and ".join(it.name for it in current if it.is_installed and it not in selected)
+    require(not old, f"the old server on {old} could boot instead of the new one; select or detach its disks")
 
 
 def is_unattended(answers: Answers, hardware: Hardware) -> bool:

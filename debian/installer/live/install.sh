@@ -11,9 +11,6 @@ release() {
 }
 trap release EXIT
 
-echo "1/5 Checking the installation medium"
-(cd $medium && md5sum --check --quiet md5sum.txt) || { echo "The medium is damaged: write it again. No disk was changed."; exit 1; }
-
 echo "2/5 Partitioning ${disks[*]}"
 # 1 GiB holds the boot partitions, and leaves a margin for a slightly smaller replacement disk.
 size_mib=$(($(blockdev --getsize64 "${disks[@]}" | sort -n | head -n 1) / 1048576 - 1024))

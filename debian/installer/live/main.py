@@ -10,19 +10,21 @@ from pathlib import Path
 
 import dialogs
 import probe
-from answers import HASH, Answers, Invalid, is_unattended, parse, require, system_files
+from answers import HASH, Answers, Invalid, check_disks, is_unattended, parse, require, system_files
 
 
 def install(answers: Answers) -> None:
-    current = probe.disks(probe.block_devices())
-    require(all(it in current for it in answers["disks"]), "the disks have changed since you selected them")
+    print("\033[H\033[2J1/5 Checking the installation medium", flush=True)
+    status = subprocess.call(["md5sum", "--check", "--quiet", "md5sum.txt"], cwd="/run/live/medium/scp")
+    require(status == 0, "the medium is damaged; write it again")
+    # Reading the medium can take minutes, so the disks are checked after it.
+    check_disks(answers["disks"], probe.disks(probe.block_devices()), Path("/sys/firmware/efi").exists())
     with tempfile.TemporaryDirectory(dir="/run") as files:
         for name, text in system_files(answers, Path("/proc/cmdline").read_text()).items():
             Path(files, name).parent.mkdir(parents=True, exist_ok=True)
             Path(files, name).write_text(text)
         form = "hash" if HASH.fullmatch(answers["password"]) else "plain"
         script = [str(Path(__file__).with_name("install.sh")), files, form, *(f"/dev/{it.name}" for it in answers["disks"])]
-        print("\033[H\033[2J", end="", flush=True)
         # Shared mounts would propagate to udev's namespace, and keep the new file system mounted there.
         subprocess.run(["unshare", "--mount", *script], input=f"{answers['password']}\n", text=True, check=True)
 

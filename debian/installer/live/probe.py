@@ -17,7 +17,7 @@ BlockDevice = dict[str, Any]
 
 
 def block_devices() -> list[BlockDevice]:
-    columns = "NAME,TYPE,SIZE,RO,MODEL,SERIAL,TRAN,FSTYPE,LABEL,PARTLABEL,MOUNTPOINT"
+    columns = "NAME,TYPE,SIZE,RO,MODEL,SERIAL,TRAN,FSTYPE,LABEL,PARTLABEL,MOUNTPOINT,WWN,LOG-SEC"
     return list(json.loads(subprocess.check_output(["lsblk", "--json", "--bytes", "--output", columns]))["blockdevices"])
 
 
@@ -43,7 +43,7 @@ def disks(devices: list[BlockDevice]) -> list[Disk]:
         content = "AN INSTALLED SERVER" if is_installed else f"HAS DATA ({content})" if content else "no file system"
         serial = "_".join((device["serial"] or "").split())
         facts = [f"{device['size'] // 10**9} GB", content, serial, device["tran"], device["model"]]
-        found.append(Disk(device["name"], serial, ", ".join(filter(None, facts)), is_installed))
+        found.append(Disk(device["name"], serial, ", ".join(filter(None, facts)), is_installed, device["wwn"], device["log-sec"]))
     return found
 
 

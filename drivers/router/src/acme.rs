@@ -3,7 +3,7 @@
 //! ```text
 //!  Account::create or ::restore ─▶ account.order(host) ─▶ order.challenge() to all routers ─▶ order.finish()
 //! ```
-//! Each step has a deadline. Nothing is retried here: a CA limits failed orders, so the caller decides when to try again.
+//! Each step has a deadline. Orders are not retried here: a CA limits failed orders, so the caller decides when to try again.
 
 mod dns;
 
@@ -21,7 +21,23 @@ use crate::certificate::{read_certificates, to_pem};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(180);
+const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
+const NONCE_PAUSE: Duration = Duration::from_millis(500);
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(80));
+
+/// Awaits a request, and repeats it while the CA rejects its nonce, until the step's deadline. A CA may reject any nonce, and has then
+/// not executed the request (RFC 8555, section 6.5). The library gives up after three attempts.
+macro_rules! send {
+    ($request:expr) => {
+        loop {
+            match $request.await {
+                Err(Error::Api(problem)) if problem.r#type.as_deref() == Some(BAD_NONCE) => {}
+                answer => break answer,
+            }
+            tokio::time::sleep(NONCE_PAUSE).await;
+        }
+    };
+}
 
 /// A certificate authority that speaks ACME.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +93,9 @@ impl Account {
             }
             None => None,
         };
-        let created = builder(directory)?.create(&new, directory.url.clone(), external.as_ref());
+        let client = Outbound::to(directory)?;
+        let created =
+            async { send!(client.builder().create(&new, directory.url.clone(), external.as_ref())) };
         let action = format!("create an ACME account at {}", directory.url);
         let (inner, credentials) = step(&action, STEP_TIMEOUT, created).await?;
         Ok(Self { inner, credentials: serde_json::to_string(&credentials)? })
@@ -88,7 +106,8 @@ impl Account {
         let parsed = serde_json::from_str(credentials)
             .map_err(|_| io::Error::other("the stored credentials of the ACME account are damaged"))?;
         let action = format!("use the ACME account at {}", directory.url);
-        let inner = step(&action, STEP_TIMEOUT, builder(directory)?.from_credentials(parsed)).await?;
+        let inner =
+            step(&action, STEP_TIMEOUT, Outbound::to(directory)?.builder().from_credentials(parsed)).await?;
         Ok(Self { inner, credentials: credentials.to_owned() })
     }
 
@@ -119,7 +138,9 @@ impl Account {
 
     async fn start(&self, host: &str, kind: ChallengeType) -> io::Result<Order> {
         let start = async {
-            let mut inner = self.inner.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
+            let mut inner = send!(self.inner.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])))?;
+            // The order caches its authorization, so only this first access sends a request.
+            send!(async { inner.authorizations().next().await.transpose().map(|_| ()) })?;
             let (mut challenge, mut dns_value, mut is_preauthorized) = (None, None, true);
             if let Some(mut authorization) = inner.authorizations().next().await.transpose()? {
                 if authorization.status == AuthorizationStatus::Valid {
@@ -161,17 +182,18 @@ impl Order {
             if let Some(mut authorization) = inner.authorizations().next().await.transpose()?
                 && authorization.status == AuthorizationStatus::Pending
             {
-                authorization.challenge(kind).ok_or(NO_CHALLENGE)?.set_ready().await?;
+                let mut challenge = authorization.challenge(kind).ok_or(NO_CHALLENGE)?;
+                send!(challenge.set_ready())?;
             }
-            match inner.poll_ready(&POLLING).await {
+            match send!(inner.poll_ready(&POLLING)) {
                 Ok(OrderStatus::Ready) => {}
                 other => {
                     let cause = failed_challenge(&mut inner).await.map(Error::Api).or(other.err());
                     return Err(cause.unwrap_or(Error::Other("the CA rejected the order".into())));
                 }
             }
-            let key = inner.finalize().await?;
-            Ok(Issued { chain: inner.poll_certificate(&POLLING).await?, key })
+            let key = send!(inner.finalize())?;
+            Ok(Issued { chain: send!(inner.poll_certificate(&POLLING))?, key })
         };
         step(&format!("get a certificate for {host}"), FINISH_TIMEOUT, finish).await
     }
@@ -181,27 +203,33 @@ impl Order {
 async fn failed_challenge(order: &mut instant_acme::Order) -> Option<Problem> {
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await?.ok()?;
-    authorization.refresh().await.ok()?.challenges.iter().find_map(|challenge| challenge.error.clone())
-}
-
-fn builder(directory: &Directory) -> io::Result<AccountBuilder> {
-    if !directory.url.starts_with("https://") {
-        return Err(io::Error::other(format!(
-            "the ACME directory {:?} is not an https:// URL",
-            directory.url
-        )));
-    }
-    let roots = directory.root.as_deref().map(read_certificates).transpose().map_err(|error| {
-        io::Error::other(format!("cannot use the root certificate of the ACME server: {error}"))
-    })?;
-    let roots: Option<String> = roots.map(|all| all.iter().map(to_pem).collect());
-    let client = scp_host::outbound::http_client(roots.as_deref())?.https_only(true);
-    let client = client.redirect(reqwest::redirect::Policy::none()).build().map_err(io::Error::other)?;
-    Ok(instant_acme::Account::builder_with_http(Box::new(Outbound(client))))
+    send!(authorization.refresh()).ok()?.challenges.iter().find_map(|challenge| challenge.error.clone())
 }
 
 /// An HTTP client that connects through the city's outbound proxy, if there is one.
 struct Outbound(reqwest::Client);
+
+impl Outbound {
+    fn to(directory: &Directory) -> io::Result<Self> {
+        if !directory.url.starts_with("https://") {
+            return Err(io::Error::other(format!(
+                "the ACME directory {:?} is not an https:// URL",
+                directory.url
+            )));
+        }
+        let roots = directory.root.as_deref().map(read_certificates).transpose().map_err(|error| {
+            io::Error::other(format!("cannot use the root certificate of the ACME server: {error}"))
+        })?;
+        let roots: Option<String> = roots.map(|all| all.iter().map(to_pem).collect());
+        let client = scp_host::outbound::http_client(roots.as_deref())?.https_only(true);
+        let client = client.redirect(reqwest::redirect::Policy::none()).build().map_err(io::Error::other)?;
+        Ok(Self(client))
+    }
+
+    fn builder(&self) -> AccountBuilder {
+        instant_acme::Account::builder_with_http(Box::new(Self(self.0.clone())))
+    }
+}
 
 impl HttpClient for Outbound {
     fn request(

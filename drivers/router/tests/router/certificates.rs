@@ -65,7 +65,7 @@ fn uploaded_certificates_are_read_in_their_usual_forms_and_mistakes_are_explaine
     }
 }
 
-/// Starts the ACME test server pebble, with a DNS server that resolves every name to 127.0.0.1.
+/// Starts the ACME test server pebble, with a DNS server that resolves every name to 127.0.0.1. It rejects most nonces.
 async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
     let run = issue(dir, "IP:127.0.0.1");
     let config = serde_json::json!({ "pebble": {
@@ -86,7 +86,7 @@ async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
     };
     let children = [
         "pebble-challtestsrv -dns01=127.0.0.1:8053 -management=127.0.0.1:8055 -http01= -https01= -tlsalpn01= -defaultIPv6=",
-        "PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=100 pebble -config pebble.json -dnsserver 127.0.0.1:8053",
+        "PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=60 PEBBLE_AUTHZREUSE=100 pebble -config pebble.json -dnsserver 127.0.0.1:8053",
     ]
     .map(start);
     for address in ["127.0.0.1:14000", "127.0.0.1:15000", "127.0.0.1:8053"] {

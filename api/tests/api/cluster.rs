@@ -19,9 +19,9 @@ use ed25519_dalek::{Signer, SigningKey};
 use scp_api::{
     audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch},
     cluster::{
-        Agreement, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact, Credentials,
-        Duplex, Federation, JoinHint, LiveNode, Nodes, Placement, SavedVolume, ServerCopy, ServiceHealth,
-        SignedTreaty, Snapshot, TreatyTerms, VmStats,
+        Agreement, CityQuestion, ClusterError, Consensus, Consistency, Contact, Credentials, Federation,
+        JoinHint, LiveNode, Nodes, Placement, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
+        TreatyTerms, VmStats,
     },
     history::Row,
     probe::{Outcome, Target},
@@ -30,16 +30,13 @@ use scp_api::{
     vault::{VaultReply, VaultRequest, repository::RepositoryReply},
 };
 use scp_model::{
-    Actor, Answer, Command, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceId,
-    ResourceKey, Timestamp, VmId,
+    Actor, Answer, Command, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceKey,
+    Timestamp, VmId,
     alert::Alert,
     explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle, Staying},
 };
 use scp_state::{State, node_id_of};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    sync::{Barrier, mpsc, oneshot, watch},
-};
+use tokio::sync::{Barrier, mpsc, oneshot, watch};
 use tower::ServiceExt;
 use uuid::Uuid;
 
@@ -448,44 +445,6 @@ impl Credentials for TestCluster {
 
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
         format!("SCP-{id}-{}", Uuid::from_bytes(*secret))
-    }
-}
-
-#[async_trait]
-impl Connections for TestCluster {
-    async fn console(&self, _: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
-        let (ours, mut guest) = tokio::io::duplex(1024);
-        tokio::spawn(async move {
-            let _ = guest.write_all(b"login: ").await;
-            let mut line = vec![0; 1024];
-            while let Ok(count @ 1..) = guest.read(&mut line).await {
-                if line[..count].ends_with(b"exit\n") {
-                    break;
-                }
-                let _ = guest.write_all(&line[..count].to_ascii_uppercase()).await;
-            }
-        });
-        Ok(Box::new(ours))
-    }
-
-    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(vm).await
-    }
-
-    async fn connect(&self, vm: VmId, _: u16) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(vm).await
-    }
-
-    async fn connect_database(&self, _: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(VmId::default()).await
-    }
-
-    async fn terminal(
-        &self,
-        _: NodeId,
-        _: scp_model::app::InstanceKey,
-    ) -> Result<Box<dyn Duplex>, ClusterError> {
-        Err(ClusterError::NotFound { why: "no instance runs in this test".into() })
     }
 }
 

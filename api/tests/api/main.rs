@@ -14,6 +14,7 @@ mod batch;
 mod cities;
 mod city;
 mod cluster;
+mod cluster_connections;
 mod cluster_storage;
 mod compute;
 mod concealment;

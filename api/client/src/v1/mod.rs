@@ -9,6 +9,7 @@
 pub mod alert;
 pub mod annotation;
 pub mod app;
+mod app_program;
 pub mod app_service;
 pub mod approval;
 pub mod audit;

@@ -43,6 +43,7 @@ mod app_step;
 mod approval;
 mod archive;
 mod assign_image;
+mod assign_replica;
 mod authority;
 mod backup;
 mod backup_report;

@@ -26,76 +26,14 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     DiskId, Epoch, EventKind, Kind, Level, NodeId, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
-    command::AssignReplica,
     holding::Holding,
-    message,
     resource::Resource,
     sandbox::Placement,
-    volume::{Contents, Defect, FileDisk, Mark, REPLICAS_MAX, Replica, ReplicaStorage, Volume, VolumeStatus},
+    volume::{Contents, Defect, FileDisk, Mark, Replica, ReplicaStorage, Volume, VolumeStatus},
 };
 
-use super::{
-    Change, Effect, Verdict,
-    check::{stale, unfit},
-};
-use crate::{
-    State, derived,
-    feasibility::{self, Room},
-};
-
-impl Effect for AssignReplica {
-    fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let state = &*change.state;
-        let Some((volume, status)) =
-            state.spec_of::<Volume>(self.volume).zip(state.storage.volumes.get(&self.volume))
-        else {
-            return Err(stale(format!("{} is gone", Unit::Replica(self.volume).subject())));
-        };
-        let Some(node) = state.nodes.get(&self.node) else {
-            return Err(stale(format!("{} is gone", Subject::Node(self.node))));
-        };
-        if status.replicas.contains_key(&self.node) == self.wanted {
-            return Ok(());
-        }
-        if status.is_lost() {
-            return Err(stale("it is lost: there is nothing to copy"));
-        }
-        if status.revision != self.basis {
-            return Err(stale(format!(
-                "it was made for revision {}, this is {}",
-                self.basis, status.revision
-            )));
-        }
-        let name = &node.profile.name;
-        if !self.wanted {
-            if state.is_only_copy(self.volume, self.node) {
-                return Err(stale(format!("node {name} has the only current copy")));
-            }
-            if status.has_only_snapshot(self.node) && state.is_there(self.node, &status.replicas[&self.node])
-            {
-                return Err(message::snapshot_not_copied().stale());
-            }
-            change.drop_replica(self.volume, self.node);
-            return Ok(());
-        }
-        if state.fill_defers_replicas(self.volume) {
-            return Err(message::fill_not_ready().stale());
-        }
-        // One replica above the limit is allowed while a replica is being replaced.
-        if status.replicas.len() > usize::from(REPLICAS_MAX) {
-            return Err(stale("it has enough copies"));
-        }
-        if state.evictions.contains_key(&(self.node, Unit::Replica(self.volume))) {
-            return Err(stale(format!("node {name} has not yet removed its old copy")));
-        }
-        let room = Room { offered: state.offered(node), free: state.free(node) };
-        if let Some(obstacle) = feasibility::obstacle_of_replica(state, self.volume, volume, node, room) {
-            return Err(unfit(state.title(Unit::Replica(self.volume).subject()), node, obstacle));
-        }
-        change.add_replica(self.volume, self.node);
-        Ok(())
-    }
-}
+use super::Change;
+use crate::{State, derived};
 
 impl Change<'_> {
     fn volume_event(&mut self, id: ResourceId, kind: EventKind) {
@@ -111,7 +49,7 @@ impl Change<'_> {
         change(status)
     }
 
-    fn add_replica(&mut self, id: ResourceId, node: NodeId) {
+    pub(super) fn add_replica(&mut self, id: ResourceId, node: NodeId) {
         let volume = self.state.spec_of::<Volume>(id).expect("a volume that changes is known");
         let disk = self.state.disk_for(Unit::Replica(id), node, derived::takes_of_replica(volume).disk_mib);
         self.add_replica_on(id, node, disk);

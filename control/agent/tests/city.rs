@@ -65,7 +65,7 @@ fn a_happening() -> impl Strategy<Value = Happening> {
     ]
 }
 
-struct City {
+struct ControlPlane {
     town: Town,
     agents: BTreeMap<NodeId, Agent>,
     servers: BTreeMap<NodeId, Server>,
@@ -73,7 +73,7 @@ struct City {
     away: Option<NodeId>,
 }
 
-impl City {
+impl ControlPlane {
     fn new() -> Self {
         let shape = |at: usize| NodeShape { zone: ZONES[at], ..town::node(NODES[at]) };
         let mut town = Town::new(&shape(0));
@@ -246,7 +246,7 @@ proptest! {
     fn whatever_happens_every_vm_ends_up_running_exactly_once(
         happenings in prop::collection::vec(a_happening(), 1..40),
     ) {
-        let mut city = City::new();
+        let mut city = ControlPlane::new();
         happenings.iter().for_each(|happening| city.happens(happening));
         city.calm_down();
         city.check_quiet();
@@ -257,7 +257,7 @@ proptest! {
 /// comes back, and nothing runs twice.
 #[test]
 fn a_vm_of_a_lost_node_runs_elsewhere_within_five_seconds_and_never_twice_in_the_end() {
-    let mut city = City::new();
+    let mut city = ControlPlane::new();
     (0..20).for_each(|_| city.tick(TICK_MS));
     city.happens(&Happening::Create(4));
     (0..10).for_each(|_| city.tick(TICK_MS));

@@ -61,7 +61,7 @@ impl Clock for HandClock {
 /// The clock's start time: 2026-01-01.
 pub const BEGINNING: u64 = 1_767_225_600_000;
 
-pub struct City {
+pub struct TestPki {
     pub authority: Arc<Authority>,
     pub city_key: CityKey,
     pub clock: Arc<HandClock>,
@@ -91,7 +91,7 @@ pub fn profile(name_: &str, mesh_address: SocketAddr) -> NodeProfile {
     }
 }
 
-impl City {
+impl TestPki {
     pub fn new() -> Self {
         let id = CityId::from_u128(rand::random());
         let authority = Authority::create(id, &name("Oeiras"), Timestamp(BEGINNING)).expect("an authority");
@@ -187,13 +187,13 @@ pub struct TokenRecord {
 
 /// A service that admits joining servers as the state would, and renews certificates.
 pub struct Registrar {
-    pub city: Arc<City>,
+    pub city: Arc<TestPki>,
     pub tokens: Mutex<BTreeMap<u128, TokenRecord>>,
     pub admitted: Mutex<BTreeMap<NodeId, NodeProfile>>,
 }
 
 impl Registrar {
-    pub fn new(city: Arc<City>) -> Arc<Self> {
+    pub fn new(city: Arc<TestPki>) -> Arc<Self> {
         Arc::new(Self { city, tokens: Mutex::default(), admitted: Mutex::default() })
     }
 

@@ -11,7 +11,7 @@ use scp_mesh::{
 use scp_model::{CityId, NodeId};
 use tokio::{sync::watch, time::timeout};
 
-use crate::city::{City, PATIENCE};
+use crate::city::{PATIENCE, TestPki};
 
 fn roster(nodes: impl IntoIterator<Item = NodeId>) -> Arc<Roster> {
     Arc::new(Roster { members: nodes.into_iter().map(|node| (node, true)).collect(), ..Roster::default() })
@@ -34,7 +34,7 @@ fn fact<'a>(view: &'a View, node: NodeId, key: &str) -> Option<&'a str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_nodes_know_each_others_facts_and_notice_who_stops() {
-    let city = City::new();
+    let city = TestPki::new();
     let nodes: Vec<Mesh> = city.echoes(5).await;
     let (_roster, members) = watch::channel(roster(nodes.iter().map(Mesh::node)));
     let gossips: Vec<_> =

@@ -12,7 +12,7 @@ use scp_model::{CityId, Timestamp};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::city::{BEGINNING, City, DAY_MS, name};
+use crate::city::{BEGINNING, DAY_MS, TestPki, name};
 
 #[test]
 fn a_key_is_made_once_and_kept_for_its_owner_only() {
@@ -39,7 +39,7 @@ fn a_key_is_made_once_and_kept_for_its_owner_only() {
 fn an_identity_is_stored_replaced_and_forgotten() {
     let root = tempfile::tempdir().expect("a directory");
     let directory = IdentityDirectory::open(root.path()).expect("it opens");
-    let city = City::new();
+    let city = TestPki::new();
     let key = directory.load_or_create_key().expect("a key");
     let identity = city.issue(&key, BEGINNING);
     directory.store(&identity).expect("it is kept");
@@ -75,7 +75,7 @@ fn damaged_files_are_told_not_replaced() {
 
 #[test]
 fn a_certificate_of_another_key_or_city_is_no_identity() {
-    let (city, other) = (City::new(), City::new());
+    let (city, other) = (TestPki::new(), TestPki::new());
     let (key, another) = (NodeKey::generate().expect("a key"), NodeKey::generate().expect("a key"));
     let identity = city.issue(&key, BEGINNING);
     let ours = city.authority.certificate_pem();
@@ -88,7 +88,7 @@ fn a_certificate_of_another_key_or_city_is_no_identity() {
 
 #[test]
 fn the_authority_is_sealed_for_its_city_and_key_only() {
-    let city = City::new();
+    let city = TestPki::new();
     let (authority, id) = (&city.authority, city.authority.city());
     let sealed = authority.seal(&city.city_key).expect("sealed");
     assert_ne!(sealed, authority.seal(&city.city_key).expect("sealed"), "a new nonce each time");
@@ -111,14 +111,14 @@ fn the_authority_is_sealed_for_its_city_and_key_only() {
         assert_eq!(open(id, &flipped, &city.city_key).err(), Some(AuthorityError::Sealed));
         assert_eq!(open(id, &sealed[..at], &city.city_key).err(), Some(AuthorityError::Sealed));
     }
-    let another = City::new();
+    let another = TestPki::new();
     let mixed = Authority::unseal(id, another.authority.certificate_pem(), &sealed, &city.city_key);
     assert_eq!(mixed.err(), Some(AuthorityError::Mismatch));
 }
 
 #[test]
 fn a_node_certificate_says_what_https_clients_need_and_lasts_seven_days() {
-    let city = City::new();
+    let city = TestPki::new();
     let key = NodeKey::generate().expect("a key");
     let addresses = vec![[192, 0, 2, 7].into(), [127, 0, 0, 1].into()];
     let subject = Subject { public_key: key.public_key(), name: name("server-1"), addresses };
@@ -146,7 +146,7 @@ fn a_node_certificate_says_what_https_clients_need_and_lasts_seven_days() {
 
 #[test]
 fn certificates_of_equal_names_have_equal_lengths() {
-    let city = City::new();
+    let city = TestPki::new();
     let lengths: std::collections::BTreeSet<_> = (0..20)
         .map(|at| {
             let identity = city.issue(&NodeKey::generate().expect("a key"), BEGINNING + at * 1_000);

@@ -12,18 +12,18 @@ use scp_mesh::{
 };
 use scp_model::{NodeId, PROTOCOL, PROTOCOL_DISTANCE_MAX, node::NodeProfile};
 
-use crate::city::{BEGINNING, City, DAY_MS, HandClock, Registrar, ask, introduce, profile};
+use crate::city::{BEGINNING, DAY_MS, HandClock, Registrar, TestPki, ask, introduce, profile};
 
 /// A city of one node, and a server that wants to join it.
 struct Scene {
-    city: Arc<City>,
+    city: Arc<TestPki>,
     registrar: Arc<Registrar>,
     mesh: Mesh,
 }
 
 impl Scene {
     async fn new() -> Self {
-        let city = Arc::new(City::new());
+        let city = Arc::new(TestPki::new());
         let registrar = Registrar::new(city.clone());
         let mesh = city.start(&city.member(), registrar.clone()).await;
         Self { city, registrar, mesh }
@@ -126,7 +126,7 @@ async fn tokens_that_do_not_open_are_told_apart() {
 #[tokio::test]
 async fn a_token_of_another_city_keeps_its_secret() {
     let scene = Scene::new().await;
-    let foreign = City::new().token(1);
+    let foreign = TestPki::new().token(1);
     let config = scene.config(foreign.clone(), server("n2"));
     let before = scene.registrar.snapshot();
     match join(config).await {
@@ -219,7 +219,7 @@ impl Service for Mute {
 
 #[tokio::test]
 async fn a_city_that_dies_during_the_join_leaves_the_server_unjoined() {
-    let city = Arc::new(City::new());
+    let city = Arc::new(TestPki::new());
     let mesh = city.start(&city.member(), Arc::new(Mute)).await;
     let config = JoinConfig {
         address: mesh.local_address(),

@@ -13,10 +13,10 @@ use scp_mesh::{
 };
 use scp_model::NodeId;
 
-use crate::city::{City, ask, introduce, until};
+use crate::city::{TestPki, ask, introduce, until};
 
 struct Quic {
-    city: City,
+    city: TestPki,
     nodes: Mutex<Vec<Mesh>>,
 }
 
@@ -40,11 +40,11 @@ impl suite::Network for Quic {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quic_passes_the_suite() {
-    suite::run(&Quic { city: City::new(), nodes: Mutex::default() }).await;
+    suite::run(&Quic { city: TestPki::new(), nodes: Mutex::default() }).await;
 }
 
 /// A node, a peer that it has dialed, and the peer's identity.
-async fn connected(city: &City) -> (Mesh, Mesh, Identity) {
+async fn connected(city: &TestPki) -> (Mesh, Mesh, Identity) {
     let (a, b) = (city.member(), city.member());
     let here = city.start(&a, Echo::new()).await;
     let first = city.start(&b, Echo::new()).await;
@@ -55,7 +55,7 @@ async fn connected(city: &City) -> (Mesh, Mesh, Identity) {
 
 #[tokio::test]
 async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
-    let city = City::new();
+    let city = TestPki::new();
     let (here, first, b) = connected(&city).await;
     first.shutdown().await;
     // Start the second mesh while the first runs, so that it gets another port.
@@ -66,7 +66,7 @@ async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
 
 #[tokio::test]
 async fn a_peer_that_moved_without_a_word_is_found_at_once() {
-    let city = City::new();
+    let city = TestPki::new();
     let (here, _first, b) = connected(&city).await;
     // The first instance of b keeps listening, as a half-dead server may; the state has b's new address.
     let second = city.start(&b, Echo::new()).await;
@@ -78,7 +78,7 @@ async fn a_peer_that_moved_without_a_word_is_found_at_once() {
 
 #[tokio::test]
 async fn a_peer_that_restarts_at_the_same_address_is_found_again() {
-    let city = City::new();
+    let city = TestPki::new();
     let (here, first, b) = connected(&city).await;
     let listen = first.local_address();
     first.shutdown().await;
@@ -90,7 +90,7 @@ async fn a_peer_that_restarts_at_the_same_address_is_found_again() {
 
 #[tokio::test]
 async fn the_first_gossip_message_goes_out_with_the_connection_that_it_begins() {
-    let city = City::new();
+    let city = TestPki::new();
     let (a, b) = (city.member(), city.member());
     let (here, there) = (city.start(&a, Echo::new()).await, city.start(&b, Echo::new()).await);
     let mut inbox = there.inbox(Lane::Gossip);
@@ -102,7 +102,7 @@ async fn the_first_gossip_message_goes_out_with_the_connection_that_it_begins() 
 
 #[tokio::test]
 async fn an_address_with_nobody_there_is_unreachable_and_says_so() {
-    let city = City::new();
+    let city = TestPki::new();
     let here = city.start(&city.member(), Echo::new()).await;
     let gone = city.member();
     // A bound socket that never answers: a host that is down behind a firewall.
@@ -116,7 +116,7 @@ async fn an_address_with_nobody_there_is_unreachable_and_says_so() {
 
 #[tokio::test]
 async fn another_node_at_the_address_is_not_mistaken_for_the_peer() {
-    let city = City::new();
+    let city = TestPki::new();
     let nodes = city.echoes(2).await;
     let absent = city.member();
     nodes[0].set_address(absent.id(), Some(nodes[1].local_address()));
@@ -128,7 +128,7 @@ async fn another_node_at_the_address_is_not_mistaken_for_the_peer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_dials_both_ways_lose_nothing() {
-    let city = City::new();
+    let city = TestPki::new();
     for _ in 0..5 {
         let nodes = city.echoes(2).await;
         let (a, b) = (&nodes[0], &nodes[1]);
@@ -142,7 +142,7 @@ async fn simultaneous_dials_both_ways_lose_nothing() {
 
 #[tokio::test]
 async fn many_requests_at_once_share_one_connection() {
-    let city = City::new();
+    let city = TestPki::new();
     let nodes = city.echoes(2).await;
     let asking = (0..500).map(|_| ask(&nodes[0], nodes[1].node(), Lane::Forward));
     let answers = futures::future::join_all(asking).await;
@@ -152,7 +152,7 @@ async fn many_requests_at_once_share_one_connection() {
 
 #[tokio::test]
 async fn after_shutdown_calls_end_and_peers_notice() {
-    let city = City::new();
+    let city = TestPki::new();
     let nodes = city.echoes(2).await;
     let (a, b) = (&nodes[0], &nodes[1]);
     ask(a, b.node(), Lane::Forward).await.expect("they are connected");

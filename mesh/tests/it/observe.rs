@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::city::{City, introduce, name, until};
+use crate::city::{TestPki, introduce, name, until};
 
 /// A service that passes silence queries to its observer.
 #[derive(Default)]
@@ -259,7 +259,7 @@ async fn a_new_leader_learns_who_is_silent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_travel_as_datagrams_of_the_mesh() {
-    let city = City::new();
+    let city = TestPki::new();
     let services: Vec<Arc<Watching>> = (0..3).map(|_| Arc::default()).collect();
     let mut nodes = vec![];
     for service in &services {

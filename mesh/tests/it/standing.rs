@@ -6,11 +6,11 @@ use bytes::Bytes;
 use scp_mesh::{Lane, Members, MeshError, NodeKey, RefusalKind, Transport, renew, suite::Echo};
 use scp_model::Timestamp;
 
-use crate::city::{BEGINNING, City, DAY_MS, PATIENCE, Registrar, ask, introduce, until};
+use crate::city::{BEGINNING, DAY_MS, PATIENCE, Registrar, TestPki, ask, introduce, until};
 
 #[tokio::test]
 async fn a_node_of_another_city_is_refused() {
-    let (ours, theirs) = (City::new(), City::new());
+    let (ours, theirs) = (TestPki::new(), TestPki::new());
     let here = ours.start(&ours.member(), Echo::new()).await;
     let there = theirs.start(&theirs.member(), Echo::new()).await;
     introduce(&[here.clone(), there.clone()]);
@@ -24,7 +24,7 @@ async fn a_node_of_another_city_is_refused() {
 
 #[tokio::test]
 async fn a_certificate_without_membership_opens_nothing() {
-    let city = City::new();
+    let city = TestPki::new();
     let here = city.start(&city.member(), Echo::new()).await;
     let outsider = city.issue(&NodeKey::generate().expect("a key"), city.clock.now_ms());
     let there = city.start(&outsider, Echo::new()).await;
@@ -38,7 +38,7 @@ async fn a_certificate_without_membership_opens_nothing() {
 
 #[tokio::test]
 async fn a_removed_node_is_cut_off_and_stays_out() {
-    let city = City::new();
+    let city = TestPki::new();
     let nodes = city.echoes(2).await;
     let (a, b) = (&nodes[0], &nodes[1]);
     ask(a, b.node(), Lane::Forward).await.expect("they are connected");
@@ -54,7 +54,7 @@ async fn a_removed_node_is_cut_off_and_stays_out() {
 
 #[tokio::test]
 async fn a_node_that_is_removed_right_after_it_joined_is_cut_off_too() {
-    let city = City::new();
+    let city = TestPki::new();
     // All certificates are newer than the state, so their issue times prove no removal.
     city.members.send_replace(Some(Arc::new(Members::default().known_until(Timestamp(BEGINNING)))));
     let nodes = city.echoes(2).await;
@@ -67,7 +67,7 @@ async fn a_node_that_is_removed_right_after_it_joined_is_cut_off_too() {
 
 #[tokio::test]
 async fn a_node_that_was_away_lets_in_who_joined_meanwhile_and_no_one_who_was_removed() {
-    let city = City::new();
+    let city = TestPki::new();
     let (away, removed) = (city.member(), city.issue(&NodeKey::generate().expect("a key"), BEGINNING));
     city.clock.advance(DAY_MS);
     // The state of the node that was away ends half a day ago.
@@ -93,7 +93,7 @@ async fn a_node_that_was_away_lets_in_who_joined_meanwhile_and_no_one_who_was_re
 
 #[tokio::test]
 async fn before_the_members_are_known_the_authority_vouches() {
-    let city = City::new();
+    let city = TestPki::new();
     let (a, b) = (city.member(), city.member());
     city.members.send_replace(None);
     let nodes = [city.start(&a, Echo::new()).await, city.start(&b, Echo::new()).await];
@@ -110,7 +110,7 @@ async fn before_the_members_are_known_the_authority_vouches() {
 
 #[tokio::test]
 async fn an_expired_certificate_renews_and_does_nothing_else() {
-    let city = Arc::new(City::new());
+    let city = Arc::new(TestPki::new());
     let (voter_key, node) = (NodeKey::generate().expect("a key"), city.member());
     city.clock.advance(8 * DAY_MS);
     let voter = city.issue(&voter_key, city.clock.now_ms());
@@ -139,7 +139,7 @@ async fn an_expired_certificate_renews_and_does_nothing_else() {
 
 #[tokio::test]
 async fn who_counted_as_expired_for_a_while_is_let_in_again_without_a_renewal() {
-    let city = City::new();
+    let city = TestPki::new();
     let nodes = city.echoes(2).await;
     let (here, peer) = (&nodes[0], nodes[1].node());
     city.clock.advance(8 * DAY_MS);
@@ -157,7 +157,7 @@ async fn who_counted_as_expired_for_a_while_is_let_in_again_without_a_renewal() 
 
 #[tokio::test]
 async fn a_reload_keeps_connections_and_another_nodes_certificate_is_refused() {
-    let city = City::new();
+    let city = TestPki::new();
     let (a, b) = (city.member(), city.member());
     let nodes = [city.start(&a, Echo::new()).await, city.start(&b, Echo::new()).await];
     introduce(&nodes);
@@ -170,7 +170,7 @@ async fn a_reload_keeps_connections_and_another_nodes_certificate_is_refused() {
 
 #[tokio::test]
 async fn an_expired_member_that_nobody_pinned_is_not_renewed() {
-    let city = City::new();
+    let city = TestPki::new();
     let here = city.start(&city.member(), Echo::new()).await;
     let former = city.member();
     city.remove(former.id());
@@ -182,7 +182,7 @@ async fn an_expired_member_that_nobody_pinned_is_not_renewed() {
 
 #[tokio::test]
 async fn the_join_lane_is_closed_to_members() {
-    let city = City::new();
+    let city = TestPki::new();
     let nodes = city.echoes(2).await;
     match ask(&nodes[0], nodes[1].node(), Lane::Join).await {
         Err(MeshError::Refused { refusal, .. }) => assert_eq!(refusal.kind, RefusalKind::Forbidden),

@@ -11,7 +11,7 @@ use scp_model::{
 };
 use scp_state::apps::BUILD_MEMORY_MIB;
 
-use crate::{city::City, town::PROJECT};
+use crate::{city::ControlPlane, town::PROJECT};
 
 fn database() -> Spec {
     let resources = Resources { vcpus: 1, memory_mib: DATABASE_MEMORY_MIB, disk_mib: 2048 };
@@ -20,7 +20,7 @@ fn database() -> Spec {
 
 #[test]
 fn thirty_applications_with_databases_fit_on_three_servers_of_two_cores_and_24_gib() {
-    let mut city = City::with_shop(|app| app.template.memory_mib = MEMORY_MIB);
+    let mut city = ControlPlane::with_shop(|app| app.template.memory_mib = MEMORY_MIB);
     city.town.rise_to(4);
     city.ask(Command::SetQuota(SetQuota { project: PROJECT, quota: Quota::default().into() }));
     // The kernel reports less than the installed memory.

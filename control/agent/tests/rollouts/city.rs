@@ -25,7 +25,7 @@ use crate::{
 pub const SHOP: ResourceId = ResourceId::from_u128(7);
 pub const KEY: ResourceKey = ResourceKey { kind: Kind::App, id: SHOP };
 
-pub struct City {
+pub struct ControlPlane {
     pub town: Town,
     pub sandboxes: Instances,
     agents: BTreeMap<NodeId, Agent>,
@@ -42,7 +42,7 @@ pub struct City {
     uploads: u128,
 }
 
-impl City {
+impl ControlPlane {
     /// Creates a city of nodes with 4 GiB of memory each.
     pub fn of(names: &[&str]) -> Self {
         let town = Town::of(names, 3);

@@ -16,17 +16,17 @@ use scp_model::{
     volume::{Share, Volume},
 };
 
-use crate::{city::City, releases::run_task, town::PROJECT};
+use crate::{city::ControlPlane, releases::run_task, town::PROJECT};
 
-fn name_of(city: &City, node: Option<NodeId>) -> String {
+fn name_of(city: &ControlPlane, node: Option<NodeId>) -> String {
     city.town.node_name(node.expect("it has a node")).to_owned()
 }
 
-fn node_of(city: &City, job: Job) -> String {
+fn node_of(city: &ControlPlane, job: Job) -> String {
     name_of(city, city.status().instances.values().find(|it| it.job == job).map(|it| it.node))
 }
 
-fn drain(city: &mut City, name: &str) {
+fn drain(city: &mut ControlPlane, name: &str) {
     city.ask(Command::DrainNode(DrainNode { node: city.town.node(name), keeps_data: false }));
     city.settle();
 }
@@ -35,8 +35,8 @@ pub fn share() -> Volume {
     Volume { share: Some(Share::default()), ..Volume::new(64, 3) }
 }
 
-fn three() -> City {
-    City::with_shop(|app| app.scale = Scale { min: 3, max: 3 })
+fn three() -> ControlPlane {
+    ControlPlane::with_shop(|app| app.scale = Scale { min: 3, max: 3 })
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn instances_of_a_lost_node_are_replaced_and_spread_again_when_it_returns() {
 
 #[test]
 fn rebalancing_ends_when_instances_fail_on_the_emptier_nodes() {
-    let mut city = City::of(&["n1", "n2", "n3"]);
+    let mut city = ControlPlane::of(&["n1", "n2", "n3"]);
     ["n2", "n3"].iter().for_each(|name| city.power_off(name));
     city.create(|_| {});
     city.bad = [city.town.node("n2"), city.town.node("n3")].into();
@@ -64,7 +64,7 @@ fn rebalancing_ends_when_instances_fail_on_the_emptier_nodes() {
 
 #[test]
 fn a_node_on_which_instances_fail_does_not_keep_an_application_degraded() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     let unused = ["n1", "n2", "n3"].into_iter().find(|name| !city.serving().contains(name));
     city.bad = [city.town.node(unused.expect("two of three have an instance"))].into();
     city.change(|app| app.scale = Scale { min: 3, max: 3 });
@@ -75,7 +75,7 @@ fn a_node_on_which_instances_fail_does_not_keep_an_application_degraded() {
 
 #[test]
 fn a_drain_moves_an_instance_without_a_gap_and_leaves_the_last_one() {
-    let mut city = City::with_shop(|app| app.scale = Scale { min: 1, max: 1 });
+    let mut city = ControlPlane::with_shop(|app| app.scale = Scale { min: 1, max: 1 });
     for is_last in [false, false, true] {
         let name = city.serving()[0].to_owned();
         drain(&mut city, &name);
@@ -87,7 +87,7 @@ fn a_drain_moves_an_instance_without_a_gap_and_leaves_the_last_one() {
 
 #[test]
 fn a_task_waits_a_day_for_a_node() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     for node in ["n1", "n2", "n3"].map(|name| city.town.node(name)) {
         city.ask(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: false }));
     }
@@ -101,7 +101,7 @@ fn a_task_waits_a_day_for_a_node() {
 
 #[test]
 fn a_task_on_a_lost_node_fails_and_does_not_run_again() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     run_task(&mut city, "wait");
     city.settle();
     let name = node_of(&city, Job::Task(1));
@@ -118,7 +118,7 @@ fn a_task_on_a_lost_node_fails_and_does_not_run_again() {
 
 #[test]
 fn a_build_on_a_lost_node_is_repeated_and_a_release_command_is_not() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     city.change(|app| {
         app.template.program.needs_build = true;
         app.template.program.release_command = Some("wait".into());
@@ -141,10 +141,10 @@ fn a_build_on_a_lost_node_is_repeated_and_a_release_command_is_not() {
 
 #[test]
 fn another_node_takes_a_share_over_with_a_higher_epoch() {
-    let (mut city, id) = (City::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
+    let (mut city, id) = (ControlPlane::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
     city.add(id, "files", Spec::Volume(share()));
     city.settle();
-    let head = |city: &City| city.town.state.storage.volumes[&id].head.expect("it is served");
+    let head = |city: &ControlPlane| city.town.state.storage.volumes[&id].head.expect("it is served");
     let first = head(&city);
     let name = name_of(&city, Some(first.node));
     city.power_off(&name);
@@ -160,7 +160,7 @@ fn another_node_takes_a_share_over_with_a_higher_epoch() {
 
 #[test]
 fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_over() {
-    let (mut city, id) = (City::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
+    let (mut city, id) = (ControlPlane::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
     let external = ExternalNetwork::new("192.0.2.0/29".parse().expect("a range"));
     city.add(ResourceId::from_u128(8), "public", Spec::ExternalNetwork(external));
     let volume = Volume::new(64, 3);
@@ -168,7 +168,7 @@ fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_o
     let allow = ["198.51.100.7/32".parse().expect("a range")];
     city.add(id, "archive", Spec::IscsiExport(IscsiExport::new(id, allow.into())));
     city.settle();
-    let served = |city: &City| {
+    let served = |city: &ControlPlane| {
         let state = &city.town.state;
         let head = state.storage.volumes[&id].head.expect("it is served");
         for node in state.nodes.keys().copied() {
@@ -194,12 +194,12 @@ fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_o
 
 #[test]
 fn the_routers_address_leaves_a_lost_or_drained_node_and_does_not_move_back() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     assert_eq!(city.town.state.apps.router_node, None);
     let external = ExternalNetwork::new("192.0.2.0/29".parse().expect("a range"));
     city.add(ResourceId::from_u128(9), "public", Spec::ExternalNetwork(external));
     city.settle();
-    let place = |city: &City| name_of(city, city.town.state.apps.router_node);
+    let place = |city: &ControlPlane| name_of(city, city.town.state.apps.router_node);
     let first = place(&city);
     city.power_off(&first);
     city.run(1);

@@ -14,7 +14,7 @@ use scp_model::{
 };
 
 use crate::{
-    city::{City, KEY, SHOP},
+    city::{ControlPlane, KEY, SHOP},
     nodes::share,
     releases::run_task,
 };
@@ -28,13 +28,13 @@ fn make_persistent(app: &mut App) {
     app.scale = ONE;
 }
 
-fn with_share(names: &[&str]) -> City {
-    let mut city = City::of(names);
+fn with_share(names: &[&str]) -> ControlPlane {
+    let mut city = ControlPlane::of(names);
     city.add(FILES, "files", Spec::Volume(share()));
     city
 }
 
-fn wiki() -> City {
+fn wiki() -> ControlPlane {
     let mut city = with_share(&["n1", "n2", "n3"]);
     city.create(|app| {
         make_persistent(app);
@@ -43,12 +43,12 @@ fn wiki() -> City {
     city
 }
 
-fn server(city: &City) -> String {
+fn server(city: &ControlPlane) -> String {
     city.town.node_name(city.town.state.server_of(FILES).expect("the share is served")).to_owned()
 }
 
 /// Runs for a minute, and checks each second that the sandboxes which use the files are of one release, on the share's server.
-fn run_checked(city: &mut City) {
+fn run_checked(city: &mut ControlPlane) {
     for _ in 0..60 {
         city.run(1);
         let state = &city.town.state;
@@ -68,7 +68,7 @@ fn run_checked(city: &mut City) {
     }
 }
 
-fn labels(city: &mut City) -> Vec<String> {
+fn labels(city: &mut ControlPlane) -> Vec<String> {
     city.started.drain(..).map(|it| format!("{} {}", it.release, it.label)).collect()
 }
 

@@ -12,7 +12,7 @@ use scp_model::{
 };
 
 use crate::{
-    city::{City, KEY, SHOP},
+    city::{ControlPlane, KEY, SHOP},
     town,
 };
 
@@ -27,7 +27,7 @@ fn every_minute(app: &mut App, command: &str) {
     app.cron.insert(town::name("often"), CronJob { schedule: "* * * * *".into(), command: command.into() });
 }
 
-pub fn run_task(city: &mut City, command: &str) {
+pub fn run_task(city: &mut ControlPlane, command: &str) {
     let id = ResourceId::from_u128(city.town.state.index.into());
     city.ask(Command::RunTask(Box::new(RunTask {
         app: SHOP,
@@ -39,7 +39,7 @@ pub fn run_task(city: &mut City, command: &str) {
 }
 
 /// Forces `count` web instances of a release into the state `run`, permanently.
-fn disturb(city: &City, release: u64, count: usize, run: &InstanceRun) {
+fn disturb(city: &ControlPlane, release: u64, count: usize, run: &InstanceRun) {
     for (epoch, it) in city.status().web_of(release).take(count) {
         city.sandboxes.disturb(it.node, InstanceKey { app: SHOP, epoch }, run.clone(), 0);
     }
@@ -47,7 +47,7 @@ fn disturb(city: &City, release: u64, count: usize, run: &InstanceRun) {
 
 #[test]
 fn the_first_release_is_built_and_migrated_once_and_runs_on_two_nodes() {
-    let city = City::with_shop(with_build_and_migration);
+    let city = ControlPlane::with_shop(with_build_and_migration);
     let labels: Vec<&str> = city.started.iter().map(|order| order.label.as_str()).collect();
     assert_eq!(labels, ["build", "release", "web.0", "web.1"]);
     assert!(matches!(city.serving()[..], [a, b] if a != b), "{:?}", city.serving());
@@ -59,7 +59,7 @@ fn the_first_release_is_built_and_migrated_once_and_runs_on_two_nodes() {
 
 #[test]
 fn a_second_release_replaces_the_first_without_a_gap() {
-    let mut city = City::with_shop(with_build_and_migration);
+    let mut city = ControlPlane::with_shop(with_build_and_migration);
     city.push(&[]);
     city.settle();
     assert_eq!((city.phase(1), city.phase(2)), (&ReleasePhase::Retired, &ReleasePhase::Live));
@@ -73,7 +73,7 @@ fn a_broken_release_fails_while_the_old_one_serves_and_the_template_returns() {
     for (broken, why) in
         [("build", "the build failed"), ("release", "command failed"), ("web", "did not start")]
     {
-        let mut city = City::with_shop(with_build_and_migration);
+        let mut city = ControlPlane::with_shop(with_build_and_migration);
         let before = (city.app().clone(), city.status().instances.clone());
         city.push(&[("BROKEN", broken)]);
         city.settle();
@@ -85,7 +85,7 @@ fn a_broken_release_fails_while_the_old_one_serves_and_the_template_returns() {
 
 #[test]
 fn a_failed_first_release_is_tried_again_only_for_another_template() {
-    let mut city = City::with_shop(|app| app.template.program.release_command = Some("false".into()));
+    let mut city = ControlPlane::with_shop(|app| app.template.program.release_command = Some("false".into()));
     city.change(|app| app.power = Power::Stopped);
     city.settle();
     assert_eq!((city.status().releases.len(), city.starts("release")), (1, 1));
@@ -96,7 +96,7 @@ fn a_failed_first_release_is_tried_again_only_for_another_template() {
 
 #[test]
 fn a_release_whose_instance_crashes_before_the_switch_fails() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     city.push(&[]);
     city.run_until(|city| city.starts("web") == 3);
     disturb(&city, 2, 1, &InstanceRun::Unhealthy("status 500".into()));
@@ -111,7 +111,7 @@ fn a_release_whose_instance_crashes_before_the_switch_fails() {
 
 #[test]
 fn a_rollback_and_a_restart_neither_build_nor_migrate() {
-    let mut city = City::with_shop(with_build_and_migration);
+    let mut city = ControlPlane::with_shop(with_build_and_migration);
     let first = city.app().template.clone();
     city.push(&[]);
     city.settle();
@@ -126,7 +126,7 @@ fn a_rollback_and_a_restart_neither_build_nor_migrate() {
 
 #[test]
 fn a_push_during_a_migration_waits_for_it() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     city.change(|app| app.template.program.release_command = Some("wait".into()));
     city.settle();
     city.change(|app| app.template.program.release_command = Some("true".into()));
@@ -140,7 +140,7 @@ fn a_push_during_a_migration_waits_for_it() {
 #[test]
 fn on_full_nodes_old_instances_give_way_but_never_the_last() {
     for (instances, live) in [(2, 2), (1, 1)] {
-        let mut city = City::of(&["n1", "n2"][..instances]);
+        let mut city = ControlPlane::of(&["n1", "n2"][..instances]);
         let count = instances as u8;
         city.create(|app| (app.template.memory_mib, app.scale) = (3000, Scale { min: count, max: count }));
         city.push(&[]);
@@ -151,7 +151,7 @@ fn on_full_nodes_old_instances_give_way_but_never_the_last() {
 
 #[test]
 fn a_release_that_fits_nowhere_fails_after_ten_minutes_in_which_the_application_runs() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     city.change(|app| (app.template.memory_mib, app.power) = (5000, Power::Stopped));
     city.town.pass_ms(HOUR_MS);
     city.settle();
@@ -168,7 +168,7 @@ fn a_release_that_fits_nowhere_fails_after_ten_minutes_in_which_the_application_
 
 #[test]
 fn after_a_broken_release_on_full_nodes_the_old_one_is_complete_again() {
-    let mut city = City::of(&["n1", "n2"]);
+    let mut city = ControlPlane::of(&["n1", "n2"]);
     city.create(|app| app.template.memory_mib = 3000);
     city.push(&[("BROKEN", "web")]);
     city.settle();
@@ -177,7 +177,7 @@ fn after_a_broken_release_on_full_nodes_the_old_one_is_complete_again() {
 
 #[test]
 fn instances_that_stay_unhealthy_are_replaced() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     disturb(&city, 1, 2, &InstanceRun::Unhealthy("status 500".into()));
     city.run(130);
     city.settle();
@@ -186,7 +186,7 @@ fn instances_that_stay_unhealthy_are_replaced() {
 
 #[test]
 fn the_number_of_instances_follows_the_load_within_its_bounds() {
-    let mut city = City::with_shop(|app| {
+    let mut city = ControlPlane::with_shop(|app| {
         app.scale = Scale { min: 1, max: 3 };
         app.template.env.insert("LOAD".into(), "high".into());
     });
@@ -201,7 +201,7 @@ fn the_number_of_instances_follows_the_load_within_its_bounds() {
 
 #[test]
 fn a_cron_job_runs_each_minute_and_fills_no_history() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     city.change(|app| every_minute(app, "true"));
     city.town.pass_ms(60_000 - city.town.now.0 % 60_000);
     city.run(30);
@@ -217,10 +217,10 @@ fn a_cron_job_runs_each_minute_and_fills_no_history() {
 
 #[test]
 fn a_cron_job_does_not_overlap_itself_or_run_while_stopped() {
-    let mut city = City::with_shop(|app| every_minute(app, "wait"));
+    let mut city = ControlPlane::with_shop(|app| every_minute(app, "wait"));
     city.run(200);
     assert_eq!(city.starts("cron"), 1);
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     city.change(|app| {
         every_minute(app, "true");
         app.power = Power::Stopped;
@@ -231,7 +231,7 @@ fn a_cron_job_does_not_overlap_itself_or_run_while_stopped() {
 
 #[test]
 fn drains_and_cron_jobs_go_on_after_the_clock_is_set_back() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     let right = city.town.now;
     city.town.pass_ms(1000 * HOUR_MS);
     city.change(|app| every_minute(app, "true"));
@@ -247,7 +247,7 @@ fn drains_and_cron_jobs_go_on_after_the_clock_is_set_back() {
 
 #[test]
 fn a_task_reports_its_exit_status() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     ["true", "false"].iter().for_each(|command| run_task(&mut city, command));
     city.settle();
     assert_eq!(city.status().tasks[&1].phase, TaskPhase::Succeeded);
@@ -256,7 +256,7 @@ fn a_task_reports_its_exit_status() {
 
 #[test]
 fn an_application_returns_from_the_trash_without_a_build_or_a_migration() {
-    let mut city = City::with_shop(with_build_and_migration);
+    let mut city = ControlPlane::with_shop(with_build_and_migration);
     let subject = Subject::Resource(KEY);
     city.ask(Command::MoveToTrash(MoveToTrash { subject }));
     city.town.pass_ms(2 * HOUR_MS);
@@ -271,13 +271,13 @@ fn an_application_returns_from_the_trash_without_a_build_or_a_migration() {
 
 #[test]
 fn archives_that_no_kept_release_uses_are_deleted_after_an_hour() {
-    let mut city = City::with_shop(|_| {});
+    let mut city = ControlPlane::with_shop(|_| {});
     let (first, unused) = (city.app().template.package, city.upload());
     for _ in 0..scp_state::limits::RELEASES_KEPT {
         city.push(&[]);
         city.settle();
     }
-    let has = |city: &City, id| city.town.state.compute.images.contains_key(&id);
+    let has = |city: &ControlPlane, id| city.town.state.compute.images.contains_key(&id);
     assert!(has(&city, first) && has(&city, unused));
     city.town.pass_ms(HOUR_MS);
     city.settle();

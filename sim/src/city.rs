@@ -85,7 +85,7 @@ pub struct Verdict {
 }
 
 /// The city and everything that happens to it.
-pub struct City {
+pub struct SimulatedCity {
     pub options: Options,
     seed: u64,
     pub hosts: Vec<Host>,
@@ -108,7 +108,10 @@ pub struct City {
     runs_seen: u64,
 }
 
-impl City {
+/// The former name of [`SimulatedCity`].
+pub type City = SimulatedCity;
+
+impl SimulatedCity {
     /// Creates a city whose servers store their keys in the directory `scratch`.
     pub fn new(settings: &Settings, scratch: &Path) -> Self {
         let mut rng = SplitMix::new(settings.seed);
@@ -237,7 +240,7 @@ impl City {
         if self.options.ends_dark {
             faulter.darken(self);
         }
-        self.until("the city converges", City::is_settled)?;
+        self.until("the city converges", SimulatedCity::is_settled)?;
         slowness.iter_mut().try_for_each(|rng| self.play_slowness(rng))?;
         data_faults.iter_mut().try_for_each(|rng| self.play_data_faults(rng))?;
         match self.papers.is_some() {

@@ -4,7 +4,7 @@ use scp_chronicle::Outcome as Seen;
 use scp_model::RequestId;
 
 use crate::{
-    city::{City, WINDOW_US},
+    city::{SimulatedCity, WINDOW_US},
     entropy::SplitMix,
     options::Options,
     recorder,
@@ -36,7 +36,7 @@ struct Asking {
 
 impl Asking {
     /// Records the end of an attempt: the host has responded, or the client has stopped waiting.
-    fn over(&mut self, city: &City, ended_us: Option<u64>, outcome: Seen) {
+    fn over(&mut self, city: &SimulatedCity, ended_us: Option<u64>, outcome: Seen) {
         if let Some((at, begun_us)) = self.on.take() {
             let node = Some(at);
             city.record_asking(&self.task, recorder::Asking { node, begun_us, ended_us, outcome });
@@ -60,7 +60,7 @@ impl Clients {
         self.clients.iter().all(|client| client.asking.is_none())
     }
 
-    pub fn step(&mut self, city: &mut City) {
+    pub fn step(&mut self, city: &mut SimulatedCity) {
         for done in city.outcomes.take() {
             self.take(city, &done);
         }
@@ -69,7 +69,7 @@ impl Clients {
         }
     }
 
-    fn step_one(&mut self, city: &mut City, number: usize) {
+    fn step_one(&mut self, city: &mut SimulatedCity, number: usize) {
         let now_us = city.now_us();
         let client = &mut self.clients[number];
         match &mut client.asking {
@@ -104,7 +104,7 @@ impl Clients {
     }
 
     /// Picks a node and gives it the task if it is running. Returns the node's index.
-    fn ask(&mut self, city: &City, task: Task, delay_ms: u64) -> usize {
+    fn ask(&mut self, city: &SimulatedCity, task: Task, delay_ms: u64) -> usize {
         let at = self.rng.below(city.hosts.len() as u64) as usize;
         let host = &city.hosts[at];
         if let Some(asked) = host.asked() {
@@ -117,7 +117,7 @@ impl Clients {
         at
     }
 
-    fn take(&mut self, city: &mut City, done: &Done) {
+    fn take(&mut self, city: &mut SimulatedCity, done: &Done) {
         let now_us = city.now_us();
         let Done { task, outcome, at_us } = done;
         let client = &mut self.clients[task.client];
@@ -137,7 +137,7 @@ impl Clients {
     }
 
     /// Records all unanswered requests as having an unknown outcome.
-    pub fn abandon(&mut self, city: &mut City) {
+    pub fn abandon(&mut self, city: &mut SimulatedCity) {
         for client in &mut self.clients {
             if let Some(mut asking) = client.asking.take() {
                 asking.over(city, None, Seen::Unknown);

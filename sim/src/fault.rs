@@ -11,7 +11,7 @@ use scp_raft::{
     sim::{Loss, MemDisk},
 };
 
-use crate::{city::City, entropy::SplitMix, net::Link};
+use crate::{city::SimulatedCity, entropy::SplitMix, net::Link};
 
 /// Maximum number of further operations of a disk that is losing power.
 const OPERATIONS_LEFT_MAX: u64 = 8;
@@ -99,7 +99,7 @@ enum Stop {
 type Met = (usize, Seen, Option<u64>);
 
 /// Logs the start of a fault. `met` goes only to the report, not to the digest.
-fn strike(city: &City, who: &str, text: impl Into<String>, met: impl IntoIterator<Item = Met>) {
+fn strike(city: &SimulatedCity, who: &str, text: impl Into<String>, met: impl IntoIterator<Item = Met>) {
     let (now_us, text) = (city.now_us(), text.into());
     let trace = &mut city.net.lock().trace;
     for (node, fault, until) in met {
@@ -109,7 +109,7 @@ fn strike(city: &City, who: &str, text: impl Into<String>, met: impl IntoIterato
 }
 
 /// Records that these faults have ended on these nodes.
-fn over(city: &City, nodes: std::ops::Range<usize>, faults: &[Seen]) {
+fn over(city: &SimulatedCity, nodes: std::ops::Range<usize>, faults: &[Seen]) {
     let trace = &mut city.net.lock().trace;
     for node in nodes {
         faults
@@ -124,7 +124,7 @@ impl Faulter {
     }
 
     /// Ends the faults that are due, and starts the next one.
-    pub fn step(&mut self, city: &mut City) {
+    pub fn step(&mut self, city: &mut SimulatedCity) {
         let now_us = city.now_us();
         let is_due = |(at, end): &(u64, End)| {
             let is_dead = |host: &usize| city.hosts[*host].disk.is_dead();
@@ -146,7 +146,7 @@ impl Faulter {
     }
 
     /// Reverts all faults.
-    pub fn heal(&mut self, city: &mut City) {
+    pub fn heal(&mut self, city: &mut SimulatedCity) {
         while let Some((_, end)) = self.ends.pop() {
             self.end(city, end);
         }
@@ -168,7 +168,7 @@ impl Faulter {
     }
 
     /// Power-cycles the whole city, which loses all unsynced data.
-    pub fn darken(&mut self, city: &mut City) {
+    pub fn darken(&mut self, city: &mut SimulatedCity) {
         city.say("city", "everything loses power once more");
         for at in 0..city.hosts.len() {
             city.kill(at);
@@ -179,12 +179,12 @@ impl Faulter {
     }
 
     /// Picks the host that a fault targets.
-    fn target(&mut self, city: &City) -> usize {
+    fn target(&mut self, city: &SimulatedCity) -> usize {
         let any = self.rng.below(city.hosts.len() as u64) as usize;
         leader(city).filter(|_| self.rng.chance(LEADER_PERMILLE)).unwrap_or(any)
     }
 
-    fn draw(&mut self, city: &City) -> Option<Kind> {
+    fn draw(&mut self, city: &SimulatedCity) -> Option<Kind> {
         let faults = city.options.faults;
         let weights = [
             (Kind::Crash, faults.crash),
@@ -222,7 +222,7 @@ impl Faulter {
         })
     }
 
-    fn begin(&mut self, city: &mut City, kind: Kind) {
+    fn begin(&mut self, city: &mut SimulatedCity, kind: Kind) {
         let at = self.target(city);
         let name = city.hosts[at].name.to_string();
         let for_us = self.rng.between(100, 20_000) * 1000;
@@ -288,7 +288,7 @@ impl Faulter {
     }
 
     #[allow(clippy::too_many_arguments, reason = "who, when and how: a fault has no fewer parts")]
-    fn bad_hypervisor(&mut self, city: &mut City, kind: Kind, at: usize, until_us: u64) {
+    fn bad_hypervisor(&mut self, city: &mut SimulatedCity, kind: Kind, at: usize, until_us: u64) {
         let (host, slow) = (&city.hosts[at], kind == Kind::SlowDriver);
         let text = format!(
             "its hypervisor {} for {} ms",
@@ -304,7 +304,7 @@ impl Faulter {
     }
 
     #[allow(clippy::too_many_arguments, reason = "who, when and how: a fault has no fewer parts")]
-    fn stop(&mut self, city: &mut City, at: usize, until_us: u64, how: Stop) {
+    fn stop(&mut self, city: &mut SimulatedCity, at: usize, until_us: u64, how: Stop) {
         if !city.hosts[at].is_running() {
             return;
         }
@@ -327,14 +327,14 @@ impl Faulter {
     }
 
     /// Restarts a host's process gracefully, while its server and guests keep running.
-    fn restart(&mut self, city: &mut City, at: usize, until_us: u64) {
+    fn restart(&mut self, city: &mut SimulatedCity, at: usize, until_us: u64) {
         let Some(process) = city.hosts[at].process().cloned() else { return };
         strike(city, city.hosts[at].name.as_str(), "its process ends in order", [(at, Seen::Crash, None)]);
         city.hosts[at].spawn(async move { process.core.shutdown().await });
         self.ends.push((city.now_us() + self.rng.between(200, 2_000) * 1000, End::Off(at, until_us)));
     }
 
-    fn go_dark(&mut self, city: &mut City, at: usize, until_us: u64) {
+    fn go_dark(&mut self, city: &mut SimulatedCity, at: usize, until_us: u64) {
         let name = city.hosts[at].name.to_string();
         strike(city, &name, "loses power", [(at, Seen::Power, None)]);
         city.kill(at);
@@ -347,7 +347,7 @@ impl Faulter {
         self.ends.push((until_us, End::Start(at)));
     }
 
-    fn partition(&mut self, city: &City, until_us: u64) {
+    fn partition(&mut self, city: &SimulatedCity, until_us: u64) {
         let side: Vec<bool> = city.hosts.iter().map(|_| self.rng.chance(500)).collect();
         let both_ways = self.rng.chance(700);
         let names = |of: bool| {
@@ -374,7 +374,7 @@ impl Faulter {
 
     /// Cuts a host off in both directions for long enough to be declared down. It keeps trying to send its
     /// reports meanwhile.
-    fn isolate(&mut self, city: &mut City, at: usize) {
+    fn isolate(&mut self, city: &mut SimulatedCity, at: usize) {
         let for_us = self.rng.between(3_000, 12_000) * 1000;
         let host = &city.hosts[at];
         let text = format!("is cut off from all for {} ms", for_us / 1000);
@@ -392,7 +392,7 @@ impl Faulter {
     }
 
     /// Takes a minority of the hosts away at the same time.
-    fn vanish(&mut self, city: &mut City) {
+    fn vanish(&mut self, city: &mut SimulatedCity) {
         let most = (city.hosts.len() as u64 - 1) / 2;
         let mut left: Vec<usize> = (0..city.hosts.len()).collect();
         let how = *self.rng.pick(&[Stop::Killed, Stop::PowerCut(1)]);
@@ -408,7 +408,7 @@ impl Faulter {
     }
 
     #[allow(clippy::too_many_arguments, reason = "who, when and how: a fault has no fewer parts")]
-    fn bad_link(&mut self, city: &City, kind: Kind, at: usize, until_us: u64) {
+    fn bad_link(&mut self, city: &SimulatedCity, kind: Kind, at: usize, until_us: u64) {
         let to = self.rng.below(city.hosts.len() as u64) as usize;
         let good = city.options.link;
         let (from, to) = (&city.hosts[at], &city.hosts[to]);
@@ -425,7 +425,7 @@ impl Faulter {
         self.ends.push((until_us, End::HealNet));
     }
 
-    fn end(&mut self, city: &mut City, end: End) {
+    fn end(&mut self, city: &mut SimulatedCity, end: End) {
         match end {
             End::Dark(at, until_us) => self.go_dark(city, at, until_us),
             End::PutBack(at) => self.put_back(city, at),
@@ -485,13 +485,13 @@ impl Faulter {
 }
 
 /// Pauses the whole server, including its kernel.
-fn stand_still(city: &mut City, at: usize, until_us: u64) {
+fn stand_still(city: &mut SimulatedCity, at: usize, until_us: u64) {
     city.hosts[at].paused_until_us = until_us;
     city.net.lock().set_kernel_off(city.hosts[at].id, until_us);
 }
 
 /// The first host that considers itself the leader.
-fn leader(city: &City) -> Option<usize> {
+fn leader(city: &SimulatedCity) -> Option<usize> {
     city.hosts.iter().position(|host| {
         let process = host.process();
         process.is_some_and(|process| process.core.proposer.raft.status().borrow().role == Role::Leader)

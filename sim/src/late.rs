@@ -11,7 +11,7 @@ use scp_model::{
     fact::{HeadFact, HeadRun, HeadSync, MemberRun, ReportBatch},
 };
 
-use crate::{city::City, entropy::SplitMix};
+use crate::{city::SimulatedCity, entropy::SplitMix};
 
 /// Number of a server's newest reports that are retained for late delivery.
 const KEPT_MAX: usize = 16;
@@ -70,7 +70,7 @@ impl LateReports {
         rng.chance(RUNS_PERMILLE).then_some(Self(rng))
     }
 
-    pub(crate) fn step(&mut self, city: &City) {
+    pub(crate) fn step(&mut self, city: &SimulatedCity) {
         let Self(rng) = self;
         if !rng.chance(WINDOWS_PERMILLE) {
             return;

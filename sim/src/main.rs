@@ -16,7 +16,7 @@ use clap::{Parser, Subcommand};
 use mimalloc::MiMalloc;
 use rustix::time::ClockId;
 use scp_sim::{
-    city::{City, Settings, Verdict},
+    city::{Settings, SimulatedCity, Verdict},
     curve, entropy,
     federation::Federation,
     logs,
@@ -267,7 +267,7 @@ fn play(seed: u64, flags: &Flags, record: Option<SharedRecord>) -> Option<Played
         // This process ends soon, which frees the city's memory sooner than piece by piece.
         let (mut verdict, company) = alone::watch(|| match two_cities {
             true => ManuallyDrop::new(Federation::new(&settings, scratch.path())).run(),
-            false => ManuallyDrop::new(City::new(&settings, scratch.path())).run(),
+            false => ManuallyDrop::new(SimulatedCity::new(&settings, scratch.path())).run(),
         });
         verdict.violation = verdict.violation.or(company);
         let ended = [ClockId::Monotonic, ClockId::ThreadCPUTime].map(seconds);

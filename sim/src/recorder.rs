@@ -12,7 +12,7 @@ use scp_raft::Status;
 use scp_state::State;
 
 use crate::{
-    city::{City, WINDOW_US},
+    city::{SimulatedCity, WINDOW_US},
     host::{Host, News, Sizes},
     options::Options,
     workload::{self, Task},
@@ -191,7 +191,7 @@ impl Recorder {
 }
 
 /// Passes the city's events to its recorder, if it has one.
-impl City {
+impl SimulatedCity {
     /// Starts a phase: `line` goes to the digest, and `text` to the report.
     pub fn begin_phase(&self, line: impl Into<String>, text: &str) {
         let trace = &mut self.net.lock().trace;

@@ -7,7 +7,7 @@ use scp_model::{Command, Level};
 use scp_node::release::Release;
 use scp_raft::sim::Loss;
 
-use crate::{checks::Violation, city::City, entropy::SplitMix, host::Host};
+use crate::{checks::Violation, city::SimulatedCity, entropy::SplitMix, host::Host};
 
 /// Share of cities, in thousandths, that start on an earlier release.
 const OLD_PERMILLE: u64 = 300;
@@ -53,7 +53,7 @@ impl Upgrade {
     }
 
     /// Upgrades the next server when it is due.
-    pub fn step(&mut self, city: &mut City) {
+    pub fn step(&mut self, city: &mut SimulatedCity) {
         if self.next_us == 0 {
             self.next_us = city.now_us() + self.rng.below(self.every_us);
         }
@@ -69,13 +69,13 @@ impl Upgrade {
     }
 
     /// Upgrades all remaining servers.
-    pub fn finish(&mut self, city: &mut City) {
+    pub fn finish(&mut self, city: &mut SimulatedCity) {
         self.old.drain(..).for_each(|at| upgrade(city, at));
     }
 }
 
 /// Installs the newer release on a host, and restarts its process if that is running.
-fn upgrade(city: &mut City, at: usize) {
+fn upgrade(city: &mut SimulatedCity, at: usize) {
     city.say(&city.hosts[at].name.to_string(), "is upgraded");
     if let Some(state) = city.hosts[at].process().map(|process| process.core.proposer.published.state()) {
         assert!(state.level_needed() <= state.level, "the state holds what {} cannot store", state.level);

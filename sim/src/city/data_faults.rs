@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, mem::discriminant, sync::atomic::Ordering};
 use scp_model::{NodeId, ResourceId};
 use scp_raft::sim::Loss;
 
-use super::{City, WINDOW_US};
+use super::{SimulatedCity, WINDOW_US};
 use crate::{
     checks::Violation,
     entropy::SplitMix,
@@ -30,7 +30,7 @@ const DAMAGE_ROUNDS: usize = 2;
 /// How many writes each volume and database that is in use has acknowledged.
 type Writes = BTreeMap<ResourceId, u64>;
 
-impl City {
+impl SimulatedCity {
     /// One window of the safety phase. Members are damaged at power cuts: see [`Self::damage_member`].
     pub(super) fn step_data_faults(&self, rng: &mut SplitMix) {
         let at = rng.below(self.hosts.len() as u64) as usize;

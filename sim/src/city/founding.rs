@@ -9,13 +9,13 @@ use scp_model::{
     tenancy::CityRole,
 };
 
-use super::City;
+use super::SimulatedCity;
 use crate::{administration::lasting_database, checks::Violation, quic::Papers, workload::name};
 
 /// The country of the servers that are abroad.
 pub(crate) const ABROAD: &str = "US";
 
-impl City {
+impl SimulatedCity {
     pub(crate) fn found(&mut self) -> Result<(), Violation> {
         for at in 0..self.hosts.len() {
             self.start(at);
@@ -43,7 +43,7 @@ impl City {
             status.voters.len() == voters && !status.joint
         })?;
         for number in 0..self.options.databases {
-            self.until("the city has room for a database", City::is_settled)?;
+            self.until("the city has room for a database", SimulatedCity::is_settled)?;
             self.ask(0, lasting_database(number))?;
         }
         if let Some(papers) = &self.papers {

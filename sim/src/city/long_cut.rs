@@ -2,7 +2,7 @@
 //!
 //! By its stale state, the server still owns the VMs and should restart them. It must not: [`crate::laws`] checks each start.
 
-use super::City;
+use super::SimulatedCity;
 use crate::{checks::Violation, entropy::SplitMix};
 
 /// Share of runs with a long partition, in thousandths.
@@ -12,7 +12,7 @@ const BEFORE_CRASH_MS: u64 = 12_000;
 /// Wait after the crash, longer than a guest's first restart delays.
 const AFTER_CRASH_MS: u64 = 3_000;
 
-impl City {
+impl SimulatedCity {
     pub(super) fn play_long_cut(&mut self) -> Result<(), Violation> {
         // Use a separate random generator, so that the seed's other draws do not change.
         let mut rng = SplitMix::new(self.seed ^ 0xc07);
@@ -31,7 +31,7 @@ impl City {
         self.pass(AFTER_CRASH_MS)?;
         self.say(name.as_str(), "is reached again");
         self.net.lock().rejoin(id);
-        self.until("the city converges after a long cut", City::is_settled)
+        self.until("the city converges after a long cut", SimulatedCity::is_settled)
     }
 
     pub(super) fn pass(&mut self, for_ms: u64) -> Result<(), Violation> {

@@ -4,7 +4,7 @@ use scp_model::{Epoch, VmId};
 use scp_raft::{Role, sim::Loss};
 use scp_state::State;
 
-use super::City;
+use super::SimulatedCity;
 use crate::checks::Violation;
 
 /// Spanning tree blocks a port for this long.
@@ -12,7 +12,7 @@ const OUTAGE_MS: u64 = 30_000;
 /// Long enough to elect a leader and to mark a missing node down.
 const FAILOVER_MS: u64 = 15_000;
 
-impl City {
+impl SimulatedCity {
     pub(super) fn play_outages(&mut self) -> Result<(), Violation> {
         let (all, before) = (0..self.hosts.len(), self.placements()?);
         let late = all.clone().max_by_key(|at| self.hosts[*at].world.running().len()).unwrap_or(0);
@@ -29,14 +29,14 @@ impl City {
         self.start(leader);
         self.await_hold(late)?;
         self.net.lock().rejoin(self.hosts[late].id);
-        self.until("the city converges after the switch's restart", City::is_settled)?;
+        self.until("the city converges after the switch's restart", SimulatedCity::is_settled)?;
 
         self.say("city", "a cold start");
         all.for_each(|at| self.switch_off(at));
         others.for_each(|at| self.start(at));
         self.await_hold(late)?;
         self.start(late);
-        self.until("the city converges after the cold start", City::is_settled)?;
+        self.until("the city converges after the cold start", SimulatedCity::is_settled)?;
         if self.placements()? != before {
             return Err(Violation("a VM was evacuated after an outage of the whole city".into()));
         }
@@ -49,7 +49,7 @@ impl City {
                 return Err(Violation("the crash of one server was taken for an outage".into()));
             }
             self.start(at);
-            self.until("the city converges after the crash", City::is_settled)?;
+            self.until("the city converges after the crash", SimulatedCity::is_settled)?;
             // The restarted node must have received heartbeats before the next crash.
             self.pass(3_000)?;
         }

@@ -10,7 +10,7 @@ use scp_model::{
     volume::Volume,
 };
 
-use super::City;
+use super::SimulatedCity;
 use crate::{checks::Violation, entropy::SplitMix, host::Host, world::World};
 
 /// Share of runs in which a server is replaced, in thousandths.
@@ -18,7 +18,7 @@ const REPLACED_PERMILLE: u64 = 300;
 /// First number for the names and addresses of new servers.
 const FIRST_NUMBER: usize = 200;
 
-impl City {
+impl SimulatedCity {
     pub(super) fn play_replacement(&mut self) -> Result<(), Violation> {
         // Use a separate random generator, so that the seed's other draws do not change.
         let mut rng = SplitMix::new(self.seed ^ 0x7e91ace);
@@ -50,7 +50,7 @@ impl City {
         let (token, admit) = self.admission(at, number as u128);
         self.ask(other, token)?;
         self.ask(other, admit)?;
-        self.until("the city converges with a new server", City::is_settled)
+        self.until("the city converges with a new server", SimulatedCity::is_settled)
     }
 
     fn state_of(&self, at: usize) -> Option<std::sync::Arc<scp_state::State>> {

@@ -4,7 +4,7 @@
 
 use scp_model::{Command, DepartmentId, command::CreateDepartment};
 
-use super::{City, WINDOW_US};
+use super::{SimulatedCity, WINDOW_US};
 use crate::{checks::Violation, workload::name};
 
 /// Time limit for detecting the clone.
@@ -12,7 +12,7 @@ const TOLD_APART_MS: u64 = 10_000;
 /// The message with which the clone's process exits.
 const REASON: &str = "another server with this server's identity runs at";
 
-impl City {
+impl SimulatedCity {
     /// Checks that a clone exits before it participates, the other nodes report both addresses, and the city continues.
     pub(super) fn play_second_server(&mut self) -> Result<(), Violation> {
         let at = (self.now_us / WINDOW_US) as usize % self.hosts.len();
@@ -44,7 +44,7 @@ impl City {
             second.kill();
             self.net.lock().homes.remove(&second.address);
         }
-        self.until("the city converges again", City::is_settled)
+        self.until("the city converges again", SimulatedCity::is_settled)
     }
 
     /// Runs the clone through the window, after all other hosts.

@@ -10,7 +10,7 @@ use scp_model::{
 };
 use scp_state::{State, feasibility};
 
-use super::City;
+use super::SimulatedCity;
 
 /// Whether all replicas of a volume are in sync. Those of an unplaceable VM are resynced when it starts.
 fn volume_is_level(state: &State, volume: ResourceId) -> bool {
@@ -39,7 +39,7 @@ fn database_is_level(status: &DatabaseStatus) -> bool {
         || status.primary.is_some() && status.members.iter().all(has_all)
 }
 
-impl City {
+impl SimulatedCity {
     /// Whether all hosts have reached the desired state.
     pub(crate) fn is_settled(&mut self) -> bool {
         let Some(states) = self.states() else { return false };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use scp_raft::{Role, Status, sim::Loss};
 
-use super::City;
+use super::SimulatedCity;
 use crate::{checks::Violation, entropy::SplitMix};
 
 const SYNC_MS: u64 = 250;
@@ -22,7 +22,7 @@ const STALL_PERMILLE: u64 = 10;
 /// Chance in each window that a disk changes its speed: about every five seconds.
 const DISK_PERMILLE: u64 = 4;
 
-impl City {
+impl SimulatedCity {
     pub(super) fn step_slowness(&mut self, rng: &mut SplitMix) {
         for host in &mut self.hosts {
             if rng.chance(DISK_PERMILLE) {
@@ -37,15 +37,16 @@ impl City {
     pub(super) fn play_slowness(&mut self, rng: &mut SplitMix) -> Result<(), Violation> {
         self.overload(rng)?;
         self.set_sync_delay(SYNC_MS);
-        self.until("the city converges on slow disks", City::is_settled)?;
+        self.until("the city converges on slow disks", SimulatedCity::is_settled)?;
         self.kill_slow_leader()?;
         self.set_sync_delay(0);
-        self.until("the city converges after a slow election", City::is_settled)
+        self.until("the city converges after a slow election", SimulatedCity::is_settled)
     }
 
     fn overload(&mut self, rng: &mut SplitMix) -> Result<(), Violation> {
         self.say("city", "all disks and nodes are slow");
-        let term = |city: &City| city.raft_statuses().map(|(_, status)| status.term).max().unwrap_or(0);
+        let term =
+            |city: &SimulatedCity| city.raft_statuses().map(|(_, status)| status.term).max().unwrap_or(0);
         let (term_before, end_us) = (term(self), self.now_us + OVERLOAD_MS * 1000);
         while self.now_us < end_us {
             self.step_slowness(rng);

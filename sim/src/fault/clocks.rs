@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use scp_chronicle::Fault as Seen;
 
 use super::{End, Faulter, strike};
-use crate::city::City;
+use crate::city::SimulatedCity;
 
 const HOUR_MS: i64 = 3_600_000;
 
 impl Faulter {
     /// Makes a host's clock jump, and drift from then on.
-    pub(super) fn bad_clock(&mut self, city: &City, at: usize) {
+    pub(super) fn bad_clock(&mut self, city: &SimulatedCity, at: usize) {
         let offset_ms = self.rng.between(0, 20_000) as i64 - 10_000;
         let drift_ppm = self.rng.between(0, 2_000) as i64 - 1_000;
         let (host, text) =
@@ -22,7 +22,7 @@ impl Faulter {
     }
 
     /// Sets a host's clock off by days. Only one clock at a time is, so that the majority stays correct.
-    pub(super) fn wrong_clock(&mut self, city: &City, at: usize) {
+    pub(super) fn wrong_clock(&mut self, city: &SimulatedCity, at: usize) {
         let is_wrong = |offset_ms: i64| offset_ms.abs() >= HOUR_MS;
         if city.hosts.iter().any(|host| is_wrong(host.time.offset_ms.load(Ordering::Relaxed))) {
             return;
@@ -35,7 +35,7 @@ impl Faulter {
         self.ends.push((city.now_us() + self.rng.between(1_000, 60_000) * 1000, End::RightClock(at)));
     }
 
-    pub(super) fn right_clock(city: &City, at: usize) {
+    pub(super) fn right_clock(city: &SimulatedCity, at: usize) {
         super::over(city, at..at + 1, &[Seen::Clock]);
         city.say(&city.hosts[at].name.to_string(), "its clock is put right");
         city.hosts[at].time.offset_ms.store(0, Ordering::Relaxed);

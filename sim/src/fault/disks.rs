@@ -4,11 +4,11 @@ use scp_chronicle::Fault as Seen;
 use scp_raft::sim::Loss;
 
 use super::{End, Faulter, Stop, over, strike};
-use crate::{city::City, entropy::SplitMix, rot::Rot};
+use crate::{city::SimulatedCity, entropy::SplitMix, rot::Rot};
 
 impl Faulter {
     /// Backs up a host's disk, and schedules its restore.
-    pub(super) fn back_up(&mut self, city: &City, at: usize, until_us: u64) {
+    pub(super) fn back_up(&mut self, city: &SimulatedCity, at: usize, until_us: u64) {
         let host = &city.hosts[at];
         // Back up only an intact disk: nothing would repair damage that returns with the restore.
         let is_whole = !host.disk.is_dead() && host.rot.is_none();
@@ -19,7 +19,7 @@ impl Faulter {
     }
 
     /// Restores a host's disk, unless another restore is unresolved: two restored nodes cannot correct each other.
-    pub(super) fn put_back(&mut self, city: &mut City, at: usize) {
+    pub(super) fn put_back(&mut self, city: &mut SimulatedCity, at: usize) {
         let Some(backup) = self.backups.remove(&at) else { return };
         let is_whole = !city.hosts[at].disk.is_dead() && city.hosts[at].rot.is_none();
         if !is_whole || city.hosts.iter().any(|host| host.is_copy) {
@@ -35,7 +35,7 @@ impl Faulter {
     }
 
     /// Kills a host's process, flips a bit on its disk, and restarts it.
-    pub(super) fn rot(&mut self, city: &mut City, at: usize, until_us: u64) {
+    pub(super) fn rot(&mut self, city: &mut SimulatedCity, at: usize, until_us: u64) {
         if !city.hosts[at].is_running() || city.hosts[at].rot.is_some() {
             return;
         }
@@ -50,7 +50,7 @@ impl Faulter {
 }
 
 /// Damages data at every second power cut. A separate random generator leaves the seed's other faults unchanged.
-pub(super) fn damage_data(city: &City, at: usize) {
+pub(super) fn damage_data(city: &SimulatedCity, at: usize) {
     let (host, mut rng) = (&city.hosts[at], SplitMix::new(city.now_us() ^ at as u64));
     if rng.chance(500)
         && let Some(text) = host.world.damage_replica(&mut rng)
@@ -63,7 +63,7 @@ pub(super) fn damage_data(city: &City, at: usize) {
 }
 
 /// Repairs a host's flipped bit, unless its process has started despite it.
-pub(super) fn repair(city: &mut City, at: usize) {
+pub(super) fn repair(city: &mut SimulatedCity, at: usize) {
     over(city, at..at + 1, &[Seen::Damage]);
     let Some(rot) = city.hosts[at].rot.take() else { return };
     city.say(&city.hosts[at].name.to_string(), "its disk is repaired");

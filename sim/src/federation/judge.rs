@@ -12,14 +12,14 @@ use scp_model::{
 use scp_state::State;
 
 use super::requests::{Flow, PRIVATE_IMAGE, PROJECT, PUBLIC_IMAGE, Reply};
-use crate::city::City;
+use crate::city::SimulatedCity;
 
 /// The newest state that any server of a city had, over time.
 #[derive(Default)]
 pub(super) struct History(Vec<(u64, Arc<State>)>);
 
 impl History {
-    pub fn note(&mut self, city: &City) {
+    pub fn note(&mut self, city: &SimulatedCity) {
         let processes = city.hosts.iter().filter_map(|host| host.process());
         let mut states: Vec<_> = processes.map(|process| process.core.proposer.published.state()).collect();
         states.sort_by_key(|state| state.index);

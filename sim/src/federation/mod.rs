@@ -31,7 +31,7 @@ use self::{
 };
 use crate::{
     checks::Violation,
-    city::{City, Settings, Verdict, WINDOW_US},
+    city::{Settings, SimulatedCity, Verdict, WINDOW_US},
     entropy::SplitMix,
     fault::Faulter,
     host::Sizes,
@@ -73,7 +73,7 @@ struct Pending {
 
 /// Two cities and everything that happens to them.
 pub struct Federation {
-    cities: [City; 2],
+    cities: [SimulatedCity; 2],
     histories: [History; 2],
     net: SharedNet,
     rng: SplitMix,
@@ -113,7 +113,13 @@ impl Federation {
         };
         let settings = Settings { tier: Tier::Quic, record: None, ..settings.clone() };
         let cities = SITES.map(|site| {
-            City::on(net.clone(), Options { site, ..options.clone() }, rng.fork(), &settings, scratch)
+            SimulatedCity::on(
+                net.clone(),
+                Options { site, ..options.clone() },
+                rng.fork(),
+                &settings,
+                scratch,
+            )
         });
         let border = Border::draw(&mut rng, cities[1].hosts.iter().map(|host| host.id).collect());
         if let Some(city) = border.behind_firewall {
@@ -167,12 +173,12 @@ impl Federation {
         self.catch_up()?;
         self.suspend_and_resume()?;
         self.settle()?;
-        self.cities.iter_mut().try_for_each(City::finish)?;
+        self.cities.iter_mut().try_for_each(SimulatedCity::finish)?;
         self.lose_servers()
     }
 
     fn found(&mut self) -> Result<(), Violation> {
-        self.cities.iter_mut().try_for_each(City::found)?;
+        self.cities.iter_mut().try_for_each(SimulatedCity::found)?;
         let now_us = self.cities[0].now_us().max(self.cities[1].now_us());
         for city in &mut self.cities {
             while city.now_us() < now_us {
@@ -372,9 +378,9 @@ impl Federation {
 
     fn settle(&mut self) -> Result<(), Violation> {
         let end_us = self.now_us() + self.cities[0].options.liveness_ms * 1000;
-        while !(self.pending.is_empty() && self.cities.iter_mut().all(City::is_settled)) {
+        while !(self.pending.is_empty() && self.cities.iter_mut().all(SimulatedCity::is_settled)) {
             if self.now_us() > end_us {
-                let standing = self.cities.each_ref().map(City::standing);
+                let standing = self.cities.each_ref().map(SimulatedCity::standing);
                 return Err(Violation(format!("the cities do not settle; {standing:?}")));
             }
             self.tick()?;

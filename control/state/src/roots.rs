@@ -11,6 +11,7 @@ use scp_model::{
         Program, Runtime,
         status::{Instance, Release},
     },
+    backoff::Backoff,
     database::{BACKUP_RETENTION_MS, Database, DatabaseStatus, Member, MemberPhase},
     message::{self, Message},
     node::Node,
@@ -24,7 +25,7 @@ const MINUTE_MS: u64 = 60_000;
 /// Interval between checks of a root file system for updates. It is under a day, so that a check precedes
 /// each daily update window.
 const CHECK_INTERVAL_MS: u64 = 20 * 60 * MINUTE_MS;
-const RETRY_MS_MAX: u64 = 60 * MINUTE_MS;
+const RETRY: Backoff = Backoff::from_millis(MINUTE_MS, 60 * MINUTE_MS);
 /// How long a member may fail while it or its primary restarts.
 const RESTART_MS_MAX: u64 = 3 * MINUTE_MS;
 
@@ -152,8 +153,7 @@ impl State {
             let is_missing = self.root_archive(&used.root).is_none();
             let is_old = known.checked_at < requested || now.since_ms(known.checked_at) >= CHECK_INTERVAL_MS;
             let may_retry = known.failure.as_ref().is_none_or(|it| {
-                let pause_ms = (MINUTE_MS << it.count.min(6)).min(RETRY_MS_MAX);
-                it.at < requested.max(used.since) || now.since_ms(it.at) >= pause_ms
+                it.at < requested.max(used.since) || now.since_ms(it.at) >= RETRY.pause_ms(it.count)
             });
             (is_missing || is_old) && may_retry
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{HOUR_MS, MINUTE_MS};
-use crate::{Digest, NodeId, Timestamp, saved::SavedProject};
+use crate::{Digest, NodeId, Timestamp, backoff::Backoff, saved::SavedProject};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryStatus {
@@ -89,7 +89,7 @@ pub struct AttemptFailure {
 impl AttemptFailure {
     /// Whether a retry is due. The pause doubles from two minutes to an hour.
     pub fn may_retry(&self, now: Timestamp) -> bool {
-        now.since_ms(self.at) >= (MINUTE_MS << self.count.min(6)).min(HOUR_MS)
+        now.since_ms(self.at) >= Backoff::from_millis(MINUTE_MS, HOUR_MS).pause_ms(self.count)
     }
 }
 

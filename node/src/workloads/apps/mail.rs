@@ -14,7 +14,10 @@ use anyhow::{Context, Result, bail, ensure};
 use scp_app::{Mail, MailId, Spool};
 use scp_cluster::{MAIL_SERVICE, QueuedMail};
 use scp_host::lock;
-use scp_model::{Digest, Kind, ResourceId, ResourceKey, Timestamp, app::settings::MailRelay, keys::KeyName};
+use scp_model::{
+    Digest, Kind, ResourceId, ResourceKey, Timestamp, app::settings::MailRelay, backoff::Backoff,
+    keys::KeyName,
+};
 use scp_state::State;
 use tokio::{sync::watch, task::spawn_blocking, time::Instant};
 
@@ -60,7 +63,7 @@ struct Failure {
 impl Failure {
     fn after(last: Option<&Self>, why: &str, pause_max: Duration) -> Self {
         let count = last.map_or(0, |it| it.count);
-        let pause = (FIRST_PAUSE * 2u32.pow(count.min(16))).min(pause_max);
+        let pause = Backoff { first: FIRST_PAUSE, longest: pause_max }.pause(count);
         Self { count: count + 1, retry_at: Instant::now() + pause, why: format!("{why:.500}") }
     }
 

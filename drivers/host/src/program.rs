@@ -14,6 +14,10 @@ use tokio::process::{Child, Command};
 /// Maximum number of consecutive periods in which a program may only wait for its disk, as in one `fsync` of
 /// gigabytes.
 const DISK_WAITS_MAX: u32 = 12;
+/// Interval between the checks of [`while_working`]. Most work ends before the first one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum I/O or processor time that [`while_working`] counts as progress.
+const WORK_MIN: Work = Work { bytes: 16 << 10, ticks: 300 };
 
 #[derive(Debug, Clone, Copy)]
 pub enum Limit {
@@ -55,6 +59,25 @@ pub async fn wait(child: Child, limit: Limit) -> io::Result<Output> {
             Err(_) => watch.end_period()?,
         }
     }
+}
+
+/// Waits for `result`, or returns `None` when the process `pid` has made no progress for `stall_max`. Without a
+/// process, `stall_max` is a deadline. The caller kills the program.
+///
+/// Unlike [`Limit::Stall`], this suits a program that does a little work even while it is idle, as restic does.
+pub async fn while_working<F: Future>(pid: Option<u32>, stall_max: Duration, result: F) -> Option<F::Output> {
+    let (mut result, mut before, mut idle) = (std::pin::pin!(result), Work::default(), Duration::ZERO);
+    while idle < stall_max {
+        if let Ok(result) = tokio::time::timeout(CHECK_INTERVAL, &mut result).await {
+            return Some(result);
+        }
+        let now = pid.and_then(Process::read).map(|it| it.work()).unwrap_or_default();
+        idle += CHECK_INTERVAL;
+        if now.bytes >= before.bytes + WORK_MIN.bytes || now.ticks >= before.ticks + WORK_MIN.ticks {
+            (before, idle) = (now, Duration::ZERO);
+        }
+    }
+    None
 }
 
 /// Blocking variants of these functions, for threads without a runtime. The program starts in the calling
@@ -129,17 +152,11 @@ fn text(command: &std::process::Command, result: io::Result<Output>) -> io::Resu
 
 /// What a process and the children that it has reaped have done so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Work {
+struct Work {
     /// `rchar` and `wchar` in proc(5).
-    pub bytes: u64,
+    bytes: u64,
     /// `utime`, `stime`, `cutime` and `cstime`.
-    pub ticks: u64,
-}
-
-impl Work {
-    pub fn of(pid: u32) -> Option<Self> {
-        Process::read(pid).map(|process| process.work())
-    }
+    ticks: u64,
 }
 
 struct Process {

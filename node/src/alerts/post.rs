@@ -1,6 +1,6 @@
 //! Sends notices as JSON to webhooks, or by mail. Every attempt ends within [`SEND_TIMEOUT`].
 
-use std::{path::PathBuf, process::Stdio, time::Duration};
+use std::{io, path::PathBuf, process::Stdio, time::Duration};
 
 use lettre::{
     Message,
@@ -13,15 +13,12 @@ use scp_client::{
 use scp_host::{
     keys::Keyring,
     outbound::{http_client, with_causes},
+    program::{Limit, wait},
 };
 use scp_model::{Timestamp, alert::Alert, app::settings::MailRelay};
 use scp_state::State;
 use sha2::{Digest, Sha256};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    process::Command,
-    time::timeout,
-};
+use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
 use crate::outbound::smtp::{Session, city_relay};
 
@@ -30,8 +27,8 @@ use crate::outbound::smtp::{Session, city_relay};
 const SEND_TIMEOUT: Duration = Duration::from_secs(25);
 /// Timeout of a webhook call. The receiver is expected to respond immediately.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of bytes read from the error output of `sendmail`.
-const COMPLAINT_BYTES_MAX: u64 = 1 << 10;
+/// Maximum number of bytes quoted from the error output of `sendmail`.
+const COMPLAINT_BYTES_MAX: usize = 1 << 10;
 
 /// Sends notices from this server, by mail or webhook.
 #[derive(Debug, Clone)]
@@ -55,22 +52,16 @@ impl Post {
 
     /// Sends a notice and waits until it is accepted, or returns why it was not.
     pub async fn send(&self, to: &Alert, notice: &Notice) -> Result<(), String> {
-        let sent = async {
-            let mail =
-                |to: &str, notice| mail(self.city.as_ref().map(|city| city.sender.as_str()), to, notice);
-            let own = to.relay.clone().map(|url| MailRelay::new(url, String::new()));
-            match (alert::read(&to.address)?, own.or_else(|| self.city.clone())) {
-                (Destination::Hook(url), _) => hook(url.as_str(), notice).await,
-                (Destination::Mail(address), Some(relay)) => {
-                    by_relay(relay, &address, mail(&address, notice)?).await
-                }
-                (Destination::Mail(address), None) => {
-                    self.by_sendmail(&address, mail(&address, notice)?).await
-                }
+        let mail = |to: &str, notice| mail(self.city.as_ref().map(|city| city.sender.as_str()), to, notice);
+        let own = to.relay.clone().map(|url| MailRelay::new(url, String::new()));
+        match (alert::read(&to.address)?, own.or_else(|| self.city.clone())) {
+            (Destination::Hook(url), _) => hook(url.as_str(), notice).await,
+            (Destination::Mail(address), Some(relay)) => {
+                let sent = by_relay(relay, &address, mail(&address, notice)?);
+                timeout(SEND_TIMEOUT, sent).await.map_err(|_| timed_out())?
             }
-        };
-        let late = |_| Err(format!("it did not take it within {} s", SEND_TIMEOUT.as_secs()));
-        timeout(SEND_TIMEOUT, sent).await.unwrap_or_else(late)
+            (Destination::Mail(address), None) => self.by_sendmail(&address, mail(&address, notice)?).await,
+        }
     }
 
     async fn by_sendmail(&self, to: &str, message: Message) -> Result<(), String> {
@@ -85,24 +76,24 @@ impl Post {
                  msmtp-mta, or name a mail server: scpctl alert add --help"
             )
         })?;
-        let (input, complaints) = (child.stdin.take(), child.stderr.take());
-        let written = async {
-            let mut input = input.expect("it is piped");
-            input.write_all(&message.formatted()).await
-        };
-        let mut why = Vec::new();
-        let read = async {
-            let complaints = complaints.expect("it is piped");
-            complaints.take(COMPLAINT_BYTES_MAX).read_to_end(&mut why).await
-        };
+        let (mut input, text) = (child.stdin.take().expect("it is piped"), message.formatted());
         // If sendmail has exited without reading, its error output says more than the broken pipe.
-        let _ = tokio::join!(written, read);
-        let status = child.wait().await.map_err(|error| format!("{program} got lost: {error}"))?;
+        tokio::spawn(async move { input.write_all(&text).await });
+        let (status, mut why) = match wait(child, Limit::Deadline(SEND_TIMEOUT)).await {
+            Ok(output) => (output.status, output.stderr),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(timed_out()),
+            Err(error) => return Err(format!("{program} got lost: {error}")),
+        };
+        why.truncate(COMPLAINT_BYTES_MAX);
         match status.success() {
             true => Ok(()),
             false => Err(format!("{program} failed ({status}): {}", String::from_utf8_lossy(&why).trim())),
         }
     }
+}
+
+fn timed_out() -> String {
+    format!("it did not take it within {} s", SEND_TIMEOUT.as_secs())
 }
 
 /// A test notice, which only shows that delivery works.
@@ -194,6 +185,18 @@ fn body(notice: &Notice) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hung_sendmail_times_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let post = Post::new(dir.path().join("sendmail"));
+        std::fs::write(&post.sendmail, "#!/bin/sh\nexec sleep 600\n").unwrap();
+        std::fs::set_permissions(&post.sendmail, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+            .unwrap();
+        let notice = on_trial("agueda".into(), "n1".into(), Timestamp(0));
+        let message = mail(None, "ops@town.example", &notice).unwrap();
+        assert_eq!(post.by_sendmail("ops@town.example", message).await, Err(timed_out()));
+    }
 
     #[test]
     fn a_mail_says_in_its_subject_what_is_the_matter_and_nothing_can_be_smuggled_into_it() {

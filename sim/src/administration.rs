@@ -401,19 +401,7 @@ pub fn home_only() -> DataRules {
 }
 
 fn volume_of(replicas: u8) -> Spec {
-    Spec::Volume(Volume {
-        size_mib: 1,
-        replicas,
-        image: None,
-        vm: None,
-        is_root: false,
-        reverts: 0,
-        checks: 0,
-        limits: Default::default(),
-        share: None,
-        is_encrypted: false,
-        flattening: Default::default(),
-    })
+    Spec::Volume(Volume::new(1, replicas))
 }
 
 /// Draws a volume with backups, which is deleted before or after its schedule.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use scp_client::local::{
     LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalJoin, LocalJoined,
     LocalLeft, LocalLocate, LocalRebuilt, LocalRecovered, LocalRecovery, LocalSetup, LocalStatus,
-    LocalUnlock,
+    LocalUnlock, REQUIRE_ENCRYPTION,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -53,7 +53,7 @@ impl Local {
     }
 
     pub async fn init(&self, order: &LocalInit) -> Result<LocalInitialised> {
-        self.post("init", order).await
+        self.post(&format!("init?{REQUIRE_ENCRYPTION}"), order).await
     }
 
     pub async fn backup(&self, order: &LocalBackup) -> Result<Bytes> {
@@ -61,7 +61,8 @@ impl Local {
     }
 
     pub async fn begin_again(&self, order: &LocalBeginAgain, backup: &[u8]) -> Result<LocalBegunAgain> {
-        self.send(self.http.post("http://localhost/local/begin-again").body(order.followed_by(backup))).await
+        let url = format!("http://localhost/local/begin-again?{REQUIRE_ENCRYPTION}");
+        self.send(self.http.post(url).body(order.followed_by(backup))).await
     }
 
     /// Rebuilds a city from a backup. The request has no deadline, because `scpd` itself ends a step that

@@ -198,6 +198,7 @@ const CITY_KEY: &str = "city.key";
 const HTTPS: &str = "https.pem";
 const BROWSERS: &str = "browsers.pem";
 const MEMBERS: &str = "members";
+const ENCRYPTION_REQUIRED: &str = "encryption-required";
 
 fn city_key_file(authority: Option<Digest>) -> String {
     authority.map_or_else(|| CITY_KEY.to_owned(), |fingerprint| format!("{CITY_KEY}.{fingerprint}"))
@@ -257,7 +258,7 @@ impl IdentityDirectory {
     pub fn forget_city(&self) -> Result<(), IdentityError> {
         let names = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
         let keys = names.filter(|name| name.to_string_lossy().starts_with(CITY_KEY));
-        for name in [NODE_CERTIFICATE, AUTHORITY_CERTIFICATE, HTTPS, BROWSERS, MEMBERS]
+        for name in [NODE_CERTIFICATE, AUTHORITY_CERTIFICATE, HTTPS, BROWSERS, MEMBERS, ENCRYPTION_REQUIRED]
             .map(Into::into)
             .into_iter()
             .chain(keys)
@@ -280,6 +281,15 @@ impl IdentityDirectory {
     /// first CA.
     pub fn store_city_key_of(&self, authority: Option<Digest>, key: &CityKey) -> Result<(), IdentityError> {
         self.replace(&city_key_file(authority), key.bytes())
+    }
+
+    /// Records that the city which this node is about to create must get a recovery code before it stores data.
+    pub fn require_encryption(&self) -> Result<(), IdentityError> {
+        self.replace(ENCRYPTION_REQUIRED, &[])
+    }
+
+    pub fn is_encryption_required(&self) -> bool {
+        self.path.join(ENCRYPTION_REQUIRED).exists()
     }
 
     pub fn store_members(&self, members: &Members) -> Result<(), IdentityError> {

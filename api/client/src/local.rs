@@ -26,6 +26,9 @@ use crate::v1::{BackupTargetAddress, Time};
 
 /// Default path of the Unix socket on which `scpd` serves the local root user.
 pub const SOCKET_PATH: &str = "/run/scp/scpd.sock";
+/// The query string of `init` and `begin-again` from a caller that sets a recovery code next. Until then the server
+/// refuses new data. Release 0.3 ignores a query, but would reject a new field.
+pub const REQUIRE_ENCRYPTION: &str = "encryption=required";
 
 /// The contents of a server's screen: the browser setup, or the console of a member.
 #[derive(Clone, Serialize, Deserialize)]

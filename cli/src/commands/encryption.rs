@@ -115,7 +115,7 @@ async fn put_in_force(
     .await
 }
 
-/// Enables encryption in a city that this server has just created. The city works without it.
+/// Enables encryption in a city that this server has just created. If that fails, the server refuses new data.
 pub async fn enable_here(app: &App, code: &RecoveryCode) {
     let enabled = async {
         let client = Client::unix(app.socket())?;

@@ -83,6 +83,23 @@ impl ClusterAccess {
         self.proposer.me()
     }
 
+    /// Whether a command must be refused, because the city's creation was interrupted before it enabled encryption.
+    /// The server cannot enable it alone: nobody may have seen the recovery code.
+    fn awaits_encryption(&self, command: &Command) -> bool {
+        match command {
+            Command::Amend(amend) => amend.command.as_ref().is_some_and(|it| self.awaits_encryption(it)),
+            // Only this server knows of the interruption, so it invites no others.
+            Command::CreateJoinToken(_)
+            | Command::CreateResource(_)
+            | Command::CreateVm(_)
+            | Command::ChangeOperation(_) => {
+                !self.proposer.published.state().keys.is_enabled()
+                    && self.issuer.directory.is_encryption_required()
+            }
+            _ => false,
+        }
+    }
+
     /// The node on which a VM runs.
     fn node_of(&self, vm: VmId) -> Result<NodeId, ClusterError> {
         let state = self.proposer.published.state();
@@ -121,6 +138,11 @@ impl Consensus for ClusterAccess {
         if let Some(why) = self.proposer.raft.stuck() {
             return Err(ClusterError::ReadOnly { why });
         }
+        if self.awaits_encryption(&proposal.command) {
+            let why = "the city's setup was interrupted before it enabled encryption. An administrator completes it: \
+                       scpctl encryption enable";
+            return Err(ClusterError::refused(why.to_owned()));
+        }
         if let Command::RemoveNode(RemoveNode { node, force }) = proposal.command {
             let state = self.proposer.published.state();
             let result = match removal::refused(&self.proposer, &self.issuer, node).await {
@@ -136,8 +158,11 @@ impl Consensus for ClusterAccess {
     }
 
     async fn propose_many(&self, proposals: Vec<Proposal>) -> Vec<Result<Answer, ClusterError>> {
-        // A node's removal cannot be batched, because it consults other nodes first.
-        if proposals.iter().any(|proposal| matches!(proposal.command, Command::RemoveNode(_))) {
+        // A node's removal cannot be batched, because it consults other nodes first. Neither can a refusal.
+        if proposals
+            .iter()
+            .any(|it| matches!(it.command, Command::RemoveNode(_)) || self.awaits_encryption(&it.command))
+        {
             return join_all(proposals.into_iter().map(|proposal| self.propose(proposal))).await;
         }
         self.proposer.propose_many(&proposals).await

@@ -15,7 +15,7 @@ use std::{
 
 use axum::{
     Json, Router,
-    extract::{DefaultBodyLimit, Request, State},
+    extract::{DefaultBodyLimit, RawQuery, Request, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
     routing::{get, post},
@@ -26,7 +26,7 @@ use scp_client::{
     input::address,
     local::{
         LocalInit, LocalInitialised, LocalJoin, LocalJoined, LocalLeft, LocalLocate, LocalRecovered,
-        LocalRecovery, LocalStatus,
+        LocalRecovery, LocalStatus, REQUIRE_ENCRYPTION,
     },
     v1::{self, PROBLEM_JSON, Problem},
 };
@@ -116,6 +116,7 @@ fn absolute(path: &Path) -> String {
 
 async fn init(
     State(daemon): State<Arc<Daemon>>,
+    RawQuery(query): RawQuery,
     Json(asked): Json<LocalInit>,
 ) -> Result<Json<LocalInitialised>, Failure> {
     let city: Name = valid("city", asked.city.parse())?;
@@ -130,6 +131,9 @@ async fn init(
     let password = asked.admin_password.or_else(|| made.clone()).unwrap_or_default();
     let hash = password::hash(PasswordCost::default(), &password)
         .map_err(|why| LifeError::Invalid { field: "admin_password", why })?;
+    if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
+        daemon.require_encryption().await?;
+    }
     let (founding, city) = (daemon.clone(), NewCity { name: city, country, password_hash: hash });
     let member = to_its_end(async move { founding.init(city, names).await }).await?;
     let begun = initialised(&daemon, &member).await?;

@@ -267,6 +267,12 @@ impl Daemon {
         Ok(member)
     }
 
+    /// Makes this server refuse new data in its next city until that has a recovery code.
+    pub(crate) async fn require_encryption(&self) -> Result<(), LifeError> {
+        let _alone = self.alone().await?;
+        self.directory.require_encryption().map_err(|error| LifeError::Failed(error.into()))
+    }
+
     /// Implements `scpctl init --from-backup`: restores a backup's city on this server, with everything that
     /// was not stored on its old servers.
     pub async fn begin_again(&self, backup: State, names: Names) -> Result<Arc<Member>, LifeError> {

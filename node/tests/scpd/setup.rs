@@ -2,13 +2,14 @@
 
 use reqwest::tls::TlsInfo;
 use scp_client::{input::recovery_code::RecoveryCode, local::LocalSetup};
+use scp_model::{Command, RequestId, command::SetRecoveryKey};
 use scp_node::{local, serve};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::site::{PASSWORD, Server, Site, ask_locally, eventually};
+use crate::site::{PASSWORD, Server, Site, ask_locally, cluster, eventually, propose, token};
 
 async fn screen_of(server: &Server) -> LocalSetup {
     ask_locally(server, "/local/setup", "{}").await.1
@@ -77,6 +78,7 @@ async fn the_code_on_the_screen_creates_or_joins_a_city_once() {
     assert_eq!(created["done"]["warnings"], json!([]), "{created}");
     let state = first.daemon.member().expect("a member").proposer.published.state();
     assert_eq!(state.keys.recovery_key, Some(code.parse::<RecoveryCode>().expect("valid").public_key()));
+    assert!(first.config.data_dir.join("identity/encryption-required").exists());
     for (route, status) in [("offer", 410), ("start", 410), ("progress", 404)] {
         assert_eq!(status_of(&screen, route).await, status, "{route}");
     }
@@ -89,6 +91,30 @@ async fn the_code_on_the_screen_creates_or_joins_a_city_once() {
     let joined = attempt(&other, json!({ "join": { "address": next[0], "token": next[1] } })).await;
     assert_eq!(joined["done"]["console"]["city"], "agueda", "{joined}");
     assert_eq!(status_of(&other, "start").await, 410);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_init_accepts_no_data_until_encryption_is_enabled() {
+    let site = Site::new();
+    let server = site.server(1).await;
+    let city = r#"{"city":"agueda","country":"PT"}"#;
+    assert_eq!(ask_locally::<Value>(&server, "/local/init?encryption=required", city).await.0, 200);
+    let volume = r#"{"name":"deeds","project":"default","size_mib":16}"#;
+    let (status, problem) = ask_locally::<Value>(&server, "/v1/volumes", volume).await;
+    assert!(status == 409 && problem.to_string().contains("setup was interrupted"), "{problem}");
+
+    let member = server.daemon.member().expect("a member");
+    eventually("the level rises", async || {
+        member.proposer.published.state().level >= scp_model::Level::THIRD
+    })
+    .await;
+    let set = SetRecoveryKey { key: RecoveryCode::generate().public_key(), replaces: None };
+    let answer = propose(&*cluster(&server), RequestId(Uuid::new_v4()), Command::SetRecoveryKey(set)).await;
+    answer.result.expect("it is the first code");
+    eventually("encryption is enabled", async || member.proposer.published.state().keys.is_enabled()).await;
+    token(&server).await;
+    let (status, created) = ask_locally::<Value>(&server, "/v1/volumes", volume).await;
+    assert_eq!(status / 100, 2, "{created}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,10 +2,16 @@
 
 use std::sync::Arc;
 
-use axum::{Json, body::Bytes, extract::State, http::header, response::IntoResponse};
+use axum::{
+    Json,
+    body::Bytes,
+    extract::{RawQuery, State},
+    http::header,
+    response::IntoResponse,
+};
 use scp_client::{
     input::recovery_code::RecoveryCode,
-    local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalLost, VAULT_BACKUP},
+    local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalLost, REQUIRE_ENCRYPTION, VAULT_BACKUP},
     v1,
 };
 use scp_model::{Kind, ProjectId, volume::Volume};
@@ -38,6 +44,7 @@ pub(super) async fn backup(
 
 pub(super) async fn begin_again(
     State(daemon): State<Arc<Daemon>>,
+    RawQuery(query): RawQuery,
     body: Bytes,
 ) -> Result<Json<LocalBegunAgain>, Failure> {
     let line = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
@@ -52,6 +59,9 @@ pub(super) async fn begin_again(
     let (about, mut state) =
         read.map_err(|bad| LifeError::Backup { why: bad.to_string(), remedy: remedy(&bad) })?;
     state.keys = keys::of_backup(&daemon, &state.keys, &asked)?;
+    if query.as_deref() == Some(REQUIRE_ENCRYPTION) {
+        daemon.require_encryption().await?;
+    }
     let beginning = daemon.clone();
     let member = to_its_end(async move { beginning.begin_again(state, names).await }).await?;
     let city = initialised(&daemon, &member).await?;

@@ -8,14 +8,14 @@ use anyhow::{Context, Result};
 use axum::{
     Json,
     body::{Body, Bytes},
-    extract::State,
+    extract::{RawQuery, State},
 };
 use futures::FutureExt;
 use scp_api::server::device_view;
 use scp_client::{
     client::{Client, ClientError},
     input::recovery_code::{RecoveryCode, key_text},
-    local::{LocalInit, LocalInitialised, LocalJoin, LocalRebuild, LocalSetup},
+    local::{LocalInit, LocalInitialised, LocalJoin, LocalRebuild, LocalSetup, REQUIRE_ENCRYPTION},
     v1,
 };
 use serde::{Deserialize, Serialize};
@@ -123,7 +123,8 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
         Action::Create { city, recovery_code } => {
             let code: RecoveryCode = valid("recovery_code", recovery_code.parse())?;
             valid("admin_password", city.admin_password.as_ref().ok_or("is required"))?;
-            let mut done = Done::of_founder(init(State(daemon), Json(city)).boxed().await?.0);
+            let query = RawQuery(Some(REQUIRE_ENCRYPTION.to_owned()));
+            let mut done = Done::of_founder(init(State(daemon), query, Json(city)).boxed().await?.0);
             done.recovery_code = Some(code.reveal());
             let enabled = timeout(STEP_TIMEOUT, enable_encryption(client, &code)).await;
             if let Err(error) = enabled.unwrap_or_else(|elapsed| Err(elapsed.into())) {

@@ -31,7 +31,8 @@ const QUICK_CHECKS: u32 = 10;
 const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
                              are lost, encrypted data cannot be read without it.";
 const OLD_CODE_STILL_OPENS: &str = "The keys of existing projects have not changed. The old code still opens them from older backups, \
-                                    and from the Raft log and daily backups on each system disk.";
+                                    and from the Raft log and daily backups on each system disk. It also opens all backups in a target, \
+                                    even future ones: if it was disclosed, change the logins of the targets.";
 
 /// Encryption at rest, and the recovery code
 ///

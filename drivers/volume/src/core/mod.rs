@@ -15,8 +15,8 @@
 //!   returns, or until an [`Order`] marks it stale. The guest waits and sees no error.
 //! - **Replicas never differ in acknowledged data**: overlapping requests are serialised.
 //! - **Reads never return data that may be lost later**: bytes that are being written are not read.
-//! - **Losing a replica's memory loses no data.** The head retains unflushed writes and resends them to a replica that
-//!   reconnects, since its server may have lost them.
+//! - **Losing a replica's memory loses no data.** The head retains the writes since its last mark and resends them to a
+//!   replica that reconnects, since its server may have crashed or been restored.
 //! - **A stale replica resyncs while the guest runs**: it receives each new write, and the missing blocks gradually. It is
 //!   reported as resynced only after a final flush. From then on it counts as in sync, even before the city records that.
 //! - **A replica that lost data is neither read nor a source.** Each connection starts with a [`Proof`]; a replica whose

@@ -1,5 +1,5 @@
-//! A request's life cycle: it waits for overlapping requests, goes to the replicas, is acknowledged, and is retained until it is
-//! flushed.
+//! A request's life cycle: it waits for overlapping requests, goes to the replicas, is acknowledged, and is retained until a flush
+//! with a mark covers it. Until then the head counts a write as unflushed.
 
 use scp_model::{NodeId, volume::Mark};
 
@@ -308,7 +308,11 @@ impl Core {
                     match origin {
                         Origin::Guest | Origin::Own | Origin::Closing => {
                             self.is_ready = true;
-                            self.flushed(began);
+                            // A guest's flush stores no mark, so a replica that is restored to a moment
+                            // before it still has a valid proof, and needs the writes again.
+                            if origin != Origin::Guest {
+                                self.flushed(began);
+                            }
                             self.compare_all();
                         }
                         Origin::Seal(node) => self.sealed(node),

@@ -231,6 +231,8 @@ impl Mirror {
 #[tokio::test]
 async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_replica() {
     let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+    // The handover resends recent writes, which would undo a flip.
+    mirror.hosted().await;
     assert!(mirror.guest(&["write -P 1 0 2M"]));
     mirror.flip(0, 5000);
     mirror.flip(1, 1 << 20);
@@ -254,6 +256,7 @@ async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_re
 #[tokio::test]
 async fn only_blocks_that_no_replica_can_have_intact_are_zeroed() {
     let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+    mirror.hosted().await;
     let driver = mirror.nodes[0].driver.clone();
     assert!(mirror.guest(&["write -P 1 0 1M"]));
     for (node, offset) in [(0, 0), (1, 4096), (0, 8192), (1, 8192)] {
@@ -275,6 +278,7 @@ async fn only_blocks_that_no_replica_can_have_intact_are_zeroed() {
 #[tokio::test]
 async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_outdated_ones() {
     let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    mirror.hosted().await;
     assert!(mirror.guest(&["write -P 1 0 1M"]));
     let other = mirror.nodes[1].config.me;
     let mut replica = None;

@@ -1,4 +1,5 @@
-//! Which stale replica may overrule the unverified blocks of the one that a head has selected after a crash.
+//! Which stale replica may overrule the unverified blocks of the one that a head has selected after a crash, and what a
+//! returning replica receives.
 
 use scp_model::{
     Epoch, NodeId,
@@ -6,7 +7,7 @@ use scp_model::{
 };
 use scp_store::NO_WITNESSES;
 use scp_volume::core::{
-    Action, Copied, Core, Order, Proof,
+    Action, BLOCK_BYTES, Command, Copied, Core, Order, Proof, Range,
     proof::Trust::{self, Accepted, Modified, Restarted, Running},
 };
 
@@ -134,5 +135,38 @@ fn no_replica_is_resynced_without_a_comparison_once_witnesses_are_recorded() {
         }
         core.offered(PEER, proof(9, Restarted));
         assert_eq!(core.actions().contains(&Action::Compare { node: PEER, with: SOURCE }), is_recorded);
+    }
+}
+
+#[test]
+fn a_replica_that_is_restored_to_its_last_mark_receives_the_flushed_writes_since() {
+    let write =
+        |block: u64| Command::Write(Range { from: block * BLOCK_BYTES, to: (block + 1) * BLOCK_BYTES });
+    for is_in_sync in [true, false] {
+        let mut core = Core::new(SOURCE);
+        core.order(&Order { opened_as: Contents::Equal, ..order(1, true) });
+        core.offered(SOURCE, proof(9, Restarted));
+        core.offered(PEER, proof(9, Restarted));
+        answer_all(&mut core);
+        // The second tick's mark covers the first write.
+        for block in 0..2 {
+            core.tick();
+            answer_all(&mut core);
+            for command in [write(block), Command::Flush] {
+                core.guest(command);
+                answer_all(&mut core);
+            }
+        }
+        let mark = core.sync().mark;
+        core.lost(PEER);
+        core.order(&order(2, is_in_sync));
+        core.offered(PEER, Proof { mark, trust: Restarted });
+        if core.copy(2 * BLOCK_BYTES) > 0 {
+            answer_all(&mut core);
+        }
+        let sent = core.actions().into_iter().filter_map(|action| {
+            if let Action::Send { node: PEER, command, .. } = action { Some(command) } else { None }
+        });
+        assert_eq!(sent.collect::<Vec<_>>(), [write(1)], "in sync: {is_in_sync}");
     }
 }

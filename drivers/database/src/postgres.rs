@@ -11,7 +11,7 @@ mod convert;
 mod copy;
 mod extensions;
 mod health;
-mod history;
+pub(crate) mod history;
 mod script_guard;
 mod settings;
 mod standby;

@@ -58,6 +58,14 @@ fn span(log: &str) -> Option<(u64, u64)> {
     Some((from, number_of(log)))
 }
 
+/// The log position at which a file with diverged transactions starts.
+fn start_of_aside(name: &str) -> Option<u64> {
+    match file_of(name).split_once('_') {
+        Some((from, _)) => from.parse().ok(),
+        None => crate::postgres::history::number(file_of(name)),
+    }
+}
+
 /// The union of the backup file names stored on a set of servers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Catalog {
@@ -209,6 +217,14 @@ impl Catalog {
         if is_possible { Ok(plan) } else { Err(plan.otherwise) }
     }
 
+    /// Plans a restore with the diverged transactions of the time `at`. The archived log has to reach their
+    /// files, because an engine would silently stop at a gap, or skip it.
+    pub(super) fn plan_aside(&self, at: Timestamp) -> Result<Plan<'_>, Refusal> {
+        let plan = self.plan_from_full(Some(at))?;
+        let start = self.aside_at(at).into_iter().filter_map(start_of_aside).min();
+        if start.is_some_and(|it| it > self.reach(plan.full)) { Err(plan.otherwise) } else { Ok(plan) }
+    }
+
     /// Plans a restore from the last full backup before `to` and its logs, however far they reach.
     pub(super) fn plan_from_full(&self, to: Option<Timestamp>) -> Result<Plan<'_>, Refusal> {
         let fulls: Vec<(&str, Timestamp)> = self.fulls().collect();
@@ -333,6 +349,18 @@ pub(super) mod tests {
         assert_eq!(planned(&all, None), Ok((vec![20, 22], Some(22))));
         let unhealed = catalog(&[before, after_gap]);
         assert_eq!(planned(&unhealed, None), Err(Refusal::Gap { last: minute(20), resumes: None }));
+    }
+
+    #[test]
+    fn diverged_transactions_after_a_gap_are_refused() {
+        let gap = Refusal::Gap { last: minute(12), resumes: None };
+        for (start, refusal) in [(8, None), (9, Some(gap))] {
+            for file in [format!("00000001{start:016X}"), format!("{start:020}_{}_7_{start}", u64::MAX)] {
+                let aside = vec![format!("{}-{file}", name("aside", minute(20), 1))];
+                let all = catalog(&[full(10, 5), log(12, 5, 8), checkpoint(12, 8), log(21, 9, 11), aside]);
+                assert_eq!(all.plan_aside(minute(20)).err(), refusal, "{file}");
+            }
+        }
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(crate) async fn restore(
     let sources = Sources { vaults, from, keys, servers: vaults.found(from.of).await };
     let catalog = union(&sources.servers).within(from.period);
     let plan = match from.aside {
-        Some(at) => catalog.plan_from_full(Some(at)),
+        Some(at) => catalog.plan_aside(at),
         None => catalog.plan(from.to),
     };
     let Plan { full, logs: archived, complete_at, otherwise } =

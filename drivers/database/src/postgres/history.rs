@@ -30,7 +30,7 @@ const POSITION: &str =
 const SLOTS_ARE_BOUNDED: &str = "current_setting('max_slot_wal_keep_size') <> '-1'";
 
 /// Parses a WAL file name, `TTTTTTTTHHHHHHHHLLLLLLLL`, to its segment number, ignoring the timeline.
-pub(super) fn number(name: &str) -> Option<u64> {
+pub(crate) fn number(name: &str) -> Option<u64> {
     let is_file = name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
     let part = |at: usize| u64::from_str_radix(name.get(at..at + 8)?, 16).ok();
     if is_file { Some(part(8)? * SEGMENTS_OF_A_FILE + part(16)?) } else { None }

@@ -193,6 +193,12 @@ impl Catalog {
         self.fulls().next().is_some_and(|(oldest, _)| reach(&self.ranges(), from.max(number_of(oldest))) < to)
     }
 
+    /// Whether log is missing between the newest full backup and position `end`, so that new writes cannot
+    /// be restored.
+    pub(super) fn has_open_gap(&self, end: u64) -> bool {
+        self.newest_full().is_some_and(|full| self.reach(full) < end)
+    }
+
     /// The member's log files that would fill a gap in the archive before position `end`.
     pub(super) fn gap_fillers<'a>(&self, logs: &'a [Log], end: u64) -> Vec<&'a Log> {
         let Some((oldest, _)) = self.fulls().next() else { return Vec::new() };
@@ -348,6 +354,7 @@ pub(super) mod tests {
         assert_eq!(planned(&all, Some(51)), Err(Refusal::PastEnd { last: minute(50) }));
         assert_eq!(planned(&all, None), Ok((vec![20, 22], Some(22))));
         let unhealed = catalog(&[before, after_gap]);
+        assert_eq!([unhealed.has_open_gap(20), all.has_open_gap(22)], [true, false]);
         assert_eq!(planned(&unhealed, None), Err(Refusal::Gap { last: minute(20), resumes: None }));
     }
 

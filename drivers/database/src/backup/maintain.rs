@@ -72,16 +72,22 @@ impl Keeping {
 
     async fn maintain(&self, end: u64, survey: &mut Survey) -> io::Result<()> {
         let context = |what: &str, error: io::Error| io::Error::other(format!("{what}: {error}"));
+        // End a gap before the sync, which takes hours if a new holder needs the whole history.
+        let (holders, mut closed) = (self.holders().await?, Ok(()));
+        if union(&holders).within(self.site.period).has_open_gap(end) {
+            closed = self.full(&holders).await;
+        }
         // Continue after a sync error: a server that rejects files must not prevent a full backup on the
         // other server.
         let mut synced = self.sync(survey).await;
+        closed.map_err(|error| context("a full backup failed", error))?;
         let holders = self.holders().await?;
         let (catalog, full_after) =
             (union(&holders).within(self.site.period), self.wanted.borrow().full_after);
         let is_due = catalog.newest_full().is_none_or(|full| {
             time_of(full) < full_after
                 || now().since_ms(time_of(full)) >= FULL_EVERY_MS
-                || catalog.reach(full) < end
+                || catalog.has_open_gap(end)
         });
         if is_due {
             self.full(&holders).await.map_err(|error| context("a full backup failed", error))?;

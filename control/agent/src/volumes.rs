@@ -55,7 +55,10 @@ impl Round<'_> {
         }
         let accepted = replica.accepted;
         let storage = self.storage_order(id, volume, status);
-        let file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
+        let mut file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
+        if let Some(file) = file.as_mut().filter(|_| self.state.level < Level::FOURTH) {
+            file.storage.converted_percent = 0;
+        }
         if let Some(storage) = file.map(|file| file.storage).filter(|it| *it != replica.storage)
             && storage.format.is_some()
             && self.state.level >= Level::THIRD

@@ -322,6 +322,26 @@ fn the_only_replica_is_kept_when_it_has_lost_data_and_its_vm_waits_for_it() {
 }
 
 #[test]
+fn the_progress_of_a_conversion_is_reported_only_from_level_4_on() {
+    let (mut town, format) = (town(), Some(scp_model::volume::ReplicaFormat::Plain));
+    for (level, percent) in [(Level::THIRD, 0), (Level::FOURTH, 40)] {
+        town.rise_to(level.0);
+        let mut facts = observed(&town, 0);
+        for fact in &mut facts {
+            if let Fact::Replica(ReplicaFact { file, .. }) = fact {
+                (file.storage.format, file.storage.converted_percent) = (format, 40);
+            }
+        }
+        let mut agent = Agent::new(town.node("n1"));
+        agent.observed(facts);
+        let plan = agent.plan(&town.state, Standing::CaughtUp, town.now);
+        town.report("n1", plan.reports);
+        let stored = town.state.storage.volumes[&DATA].replicas[&town.node("n1")].storage;
+        assert_eq!((stored.format, stored.converted_percent), (format, percent));
+    }
+}
+
+#[test]
 fn replicas_are_converted_one_at_a_time_and_only_while_all_are_intact() {
     use scp_model::volume::{ReplicaFormat::*, ReplicaStorage};
     let mut town = town();

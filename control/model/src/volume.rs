@@ -330,6 +330,9 @@ pub struct ReplicaStorage {
     pub checked: u64,
     /// The file is in the platform's format, and does not depend on a base image.
     pub is_standalone: bool,
+    /// How much of the data a running conversion has copied.
+    #[serde(default, with = "Since::<4>")]
+    pub converted_percent: u8,
 }
 
 /// What is known about the contents of the in-sync replicas.

@@ -193,7 +193,9 @@ impl Copies {
         if !self.paths.copy_monitor(volume).exists() {
             file = native::status(&self.paths, volume)?;
         }
-        Some(ReplicaFile { is_converting: self.native.conversions.is_running(volume), ..file })
+        let percent = self.native.conversions.percent(volume);
+        file.storage.converted_percent = percent.unwrap_or(0);
+        Some(ReplicaFile { is_converting: percent.is_some(), ..file })
     }
 
     /// Ensures that the replica exists and is served. Like [`Self::remove`], it blocks its thread on the

@@ -400,6 +400,9 @@ pub struct VolumeReplica {
     /// The newest of the volume's `checks` that is complete.
     #[serde(default)]
     pub checked: u64,
+    /// How much of the data a running conversion, encryption or flattening has copied. Absent below 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub converted_percent: Option<u8>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

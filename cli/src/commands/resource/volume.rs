@@ -320,7 +320,9 @@ async fn encrypt(app: &App, volume: &str) -> Result<()> {
         changed = wait::until(app, "the volume", &format!("scpctl volume show {volume}"), async || {
             let found = client.get_resource::<Volume>(&changed.id, None).await?;
             let is_done = found.spec.encryption == EncryptionState::Encrypted;
-            Ok(is_done.then_some(found).ok_or("its replicas are being encrypted".into()))
+            let progress = super::volume_check::conversion(&found.spec);
+            let state = progress.unwrap_or_else(|| "its replicas are being encrypted".into());
+            Ok(is_done.then_some(found).ok_or(state))
         })
         .await?;
     }

@@ -30,6 +30,12 @@ fn is_qcow2(replica: &VolumeReplica) -> bool {
     replica.format.as_deref() == Some("qcow2")
 }
 
+/// The progress of the replica that is being converted, encrypted or flattened.
+pub(super) fn conversion(volume: &Volume) -> Option<String> {
+    let mut replicas = volume.replicas.iter().filter(|it| it.up);
+    replicas.find_map(|it| Some(format!("{} % copied on {}", it.converted_percent?, it.node.name)))
+}
+
 pub(super) fn details(volume: &Volume) -> impl Iterator<Item = (&'static str, String)> {
     let old: Vec<&str> =
         volume.replicas.iter().filter(|it| is_qcow2(it)).map(|it| it.node.name.as_str()).collect();
@@ -38,6 +44,7 @@ pub(super) fn details(volume: &Volume) -> impl Iterator<Item = (&'static str, St
             "without checksums",
             (!old.is_empty()).then(|| format!("on {} (not converted yet)", old.join(", "))),
         ),
+        ("conversion", conversion(volume)),
         ("damaged blocks", by_node(volume, |it| it.damaged_blocks)),
         ("repaired blocks", by_node(volume, |it| it.repaired_blocks)),
         ("IOPS limit", volume.iops_limit.map(|limit| limit.to_string())),

@@ -71,6 +71,7 @@ impl Daemon {
             repaired_blocks: store.repaired_blocks(),
             checked: header.scrub.completed,
             is_standalone: header.image_bytes == 0,
+            converted_percent: 0,
         };
         let file = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
         let snapshots = self.replica.snapshots();

@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU8, Ordering},
     },
     time::Duration,
 };
@@ -53,10 +53,13 @@ const FROZEN_PAUSE: Duration = Duration::from_secs(10);
 /// pause when the disk is full.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
 const RETRY: Backoff = Backoff::from_millis(1_000, 3_600_000);
+/// Progress is rounded down to this, because each change costs an entry in the Raft log.
+const STEP_PERCENT: u64 = 5;
 
 struct Entry {
     target: (Epoch, ReplicaFormat, bool),
     is_over: Arc<AtomicBool>,
+    percent: Arc<AtomicU8>,
 }
 
 /// The conversions of one node. They end with `scpd`, and then start over.
@@ -74,8 +77,9 @@ impl Conversions {
         entries
     }
 
-    pub(crate) fn is_running(&self, volume: ResourceId) -> bool {
-        self.entries().contains_key(&volume)
+    /// The progress of a conversion's first round, or `None` if the replica is not being converted.
+    pub(crate) fn percent(&self, volume: ResourceId) -> Option<u8> {
+        self.entries().get(&volume).map(|entry| entry.percent.load(Ordering::SeqCst))
     }
 
     /// Cancels a conversion. The caller holds the replica's lock, so no switch can follow.
@@ -91,9 +95,13 @@ impl Conversions {
             return;
         }
         self.cancel(volume);
-        let is_over = Arc::new(AtomicBool::new(false));
-        let conversion =
-            Conversion { copies: copies.clone(), order: order.clone(), is_over: is_over.clone() };
+        let (is_over, percent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU8::new(0)));
+        let conversion = Conversion {
+            copies: copies.clone(),
+            order: order.clone(),
+            is_over: is_over.clone(),
+            percent: percent.clone(),
+        };
         let turn = self.turn.clone();
         // Each attempt runs on its own thread, because a store cannot move between threads. A waiting
         // conversion needs no thread.
@@ -117,7 +125,7 @@ impl Conversions {
                 }
             }
         });
-        self.entries().insert(volume, Entry { target, is_over });
+        self.entries().insert(volume, Entry { target, is_over, percent });
     }
 }
 
@@ -126,6 +134,7 @@ struct Conversion {
     copies: Copies,
     order: EnsureReplica,
     is_over: Arc<AtomicBool>,
+    percent: Arc<AtomicU8>,
 }
 
 impl Conversion {
@@ -156,6 +165,7 @@ impl Conversion {
         self.ensure_wanted()?;
         let result = self.convert().await;
         if result.is_err() {
+            self.percent.store(0, Ordering::SeqCst);
             let _turn = Turn::take(&self.copies.paths, self.order.volume).await?;
             self.files().finish_switch()?;
             // The process may have ended.
@@ -229,6 +239,7 @@ impl Conversion {
         let (mut blocks, (mut stream, size)) = (source.blocks().await?, source.connect().await?);
         let (bytes, place) = (blocks.bytes(), place::dir_of_file(&self.dir()));
         replica.store().grow(size).await?;
+        let mut copied = 0_u64;
         while let Some(range) = blocks.take_first(PIECE_BYTES) {
             self.ensure_wanted()?;
             ensure_space(&place, PIECE_BYTES)?;
@@ -244,6 +255,11 @@ impl Conversion {
                     replica.write(offset, Buffer::from(part)).await?
                 }
                 offset = end;
+            }
+            if source.is_in_first_round() {
+                copied += range.bytes();
+                let percent = copied * 100 / bytes / STEP_PERCENT * STEP_PERCENT;
+                self.percent.store(u8::try_from(percent).unwrap_or(100), Ordering::SeqCst);
             }
             // Throttle only the first round, because later rounds must outpace the guest's writes.
             if source.is_in_first_round() && are_zero.contains(&false) {

@@ -87,3 +87,17 @@ async fn a_damaged_unpacked_image_is_repaired_by_the_scrub_and_by_flattening() {
     flatten(&server, &order).await;
     assert!(server.as_head(5, "read -P 5 0 1M"));
 }
+
+#[tokio::test]
+async fn flattening_reports_its_progress_until_it_is_cancelled() {
+    let server = Server::new(ReplicaFormat::Plain);
+    let order = clone_on(&server).await;
+    let (store, storage) = (server.store(), StorageOrder { converts: true, flattens: true, ..order.storage });
+    // A frozen replica is copied, but not switched.
+    store.freeze(VOLUME).await.expect("it is frozen");
+    store.ensure(&EnsureReplica { storage, ..order.clone() }).await.expect("the conversion starts");
+    let percent = || store.facts(VOLUME, &[].into()).expect("facts")[0].file.storage.converted_percent;
+    eventually(async || percent() == 100).await;
+    store.ensure(&order).await.expect("it is cancelled");
+    assert_eq!(percent(), 0);
+}

@@ -47,6 +47,7 @@ impl Served for Volume {
                 damaged_blocks: replica.storage.damaged_blocks,
                 repaired_blocks: replica.storage.repaired_blocks,
                 checked: replica.storage.checked,
+                converted_percent: Some(replica.storage.converted_percent).filter(|it| *it > 0),
             }
         });
         let snapshots = status.into_iter().flat_map(|it| &it.snapshots).filter(|it| !it.holders.is_empty());

@@ -93,6 +93,12 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     let repaired =
         sum(&after.spec, |it| it.repaired_blocks).saturating_sub(sum(&before.spec, |it| it.repaired_blocks));
     app.out.talk(format!("All replicas match their checksums. Blocks repaired: {repaired}."));
+    if let Some(image) = after.spec.image.as_ref().filter(|_| !after.spec.flattened) {
+        app.out.talk(format!(
+            "Blocks that are still read from image {} were not checked; servers check it weekly.",
+            image.name
+        ));
+    }
     Ok(())
 }
 

@@ -10,11 +10,13 @@
 //!
 //! A VM's disk that was never placed is not among the manifest's volumes: it equals its image, or is empty.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result};
 use scp_backup::engine::{Manifest, Snapshot};
 use scp_database::Chain;
 use scp_model::{
-    CityId, Digest, Name, ProjectId, ResourceId, backup_target::BackupDescription,
+    CityId, Digest, Name, ProjectId, ResourceId, UserId, backup_target::BackupDescription,
     database::fetched::DatabaseDescription,
 };
 use serde::{Deserialize, Serialize};
@@ -57,6 +59,8 @@ pub struct ProjectPassword {
     pub id: ProjectId,
     pub name: Name,
     pub password: String,
+    /// Approvers of the project's own two-person rule.
+    pub approvers: Option<BTreeSet<UserId>>,
 }
 
 impl About {

@@ -147,13 +147,15 @@ fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Ve
     let mut passwords = Vec::new();
     for (id, name) in names {
         let key = RepositoryKey { target: key.target.clone(), project: Some(id) };
+        let approvers = saved.tenancy.approvers.get(&Some(id)).cloned();
         if let Some(password) = backups.discovered_password(saved, &key)? {
-            passwords.push(ProjectPassword { id, name, password });
+            passwords.push(ProjectPassword { id, name, password, approvers });
         } else if saved.backups.repositories.contains_key(&key) && saved.keys.projects.contains_key(&id) {
             passwords.push(ProjectPassword {
                 id,
                 name,
                 password: backups.keyring().repository_password(Some(id))?,
+                approvers,
             });
         }
     }

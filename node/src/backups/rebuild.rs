@@ -132,7 +132,7 @@ impl Job {
             if state.may_discover(&RepositoryKey { target: key.target.clone(), project: Some(project.id) }) {
                 let sealed_password =
                     secrets::seal(&self.backups.keyring(), key_of(None), project.password.as_bytes())?;
-                let report = RepositoryReport::Discovered { sealed_password };
+                let report = RepositoryReport::Discovered { sealed_password, approvers: project.approvers };
                 self.target.report(TargetReport::Repository(Some(project.id), report)).await?;
             }
         }

@@ -3,9 +3,9 @@
 use std::{fs, path::Path, time::Duration};
 
 use scp_model::{
-    Actor, Command, Kind, NodeId, Subject,
+    Actor, Command, Kind, NodeId, ProjectId, Subject, UserId,
     app::{App, status::ReleasePhase},
-    backup_target::DAY_MS,
+    backup_target::{DAY_MS, ReportTarget, RepositoryReport, TargetReport},
     command::{DeleteProject, EraseProject},
     database::Database,
     operation::OperationPhase,
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     apps::push,
-    city::{DEFAULT, FakeCity},
+    city::{DEFAULT, FakeCity, name},
     two_people::{RULE, approve, opened},
 };
 
@@ -174,6 +174,25 @@ async fn an_erasure_cancels_the_copy_of_its_project() {
     assert!(waiting["phase"] == "running" && has_copy(), "{waiting}");
     city.cluster.must(Command::EraseProject(EraseProject { id: DEFAULT }));
     assert!(city.cluster.snapshot().operations.running.is_empty() && !has_copy());
+}
+
+#[tokio::test]
+async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_restore() {
+    let city = FakeCity::risen().await;
+    back_up(&city.cluster);
+    let (node, project) = (city.cluster.node, ProjectId::from_u128(99));
+    let manager = city.cluster.snapshot().find_user("manager").expect("the user exists").id;
+    let approvers = Some([manager, UserId::from_u128(0xdead)].into());
+    let found = RepositoryReport::Discovered { sealed_password: String::new(), approvers };
+    let report = TargetReport::Repository(Some(project), found);
+    let report = ReportTarget { node, target: name("nas"), identity: "nas".into(), report };
+    let answer = city.cluster.apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)));
+    answer.result.expect("the project is unknown");
+    let state = city.cluster.snapshot();
+    assert!(state.access_need(project).is_some());
+    assert!(state.tenancy.approvers[&Some(project)].iter().eq([&manager]));
+    let rule = format!("/v1/two-person-rule?project={project}");
+    opened(city.put("admin", &rule, json!({ "approvers": [] })).await);
 }
 
 /// Whether `new` has all that `old` has. It may have further fields.

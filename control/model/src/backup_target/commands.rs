@@ -1,12 +1,14 @@
 //! Commands that change a backup target, and nodes' reports about it.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
     BackupTicket, CatalogEntry, RepositoryTask, TargetAccess, TargetFault, TargetLocks, TargetProtection,
     TargetSettings,
 };
-use crate::{Digest, Name, NodeId, ProjectId, Subject, Timestamp};
+use crate::{Digest, Name, NodeId, ProjectId, Subject, Timestamp, UserId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeTarget {
@@ -111,6 +113,8 @@ pub enum RepositoryReport {
     /// The target has backups of a project that the restored state does not know.
     Discovered {
         sealed_password: String,
+        /// Approvers of the project's own two-person rule, which guards its backups from now on.
+        approvers: Option<BTreeSet<UserId>>,
     },
     /// All snapshots of a damaged repository that still lack data after its repair.
     Broken(Vec<Digest>),

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use scp_model::{
-    Digest, NodeId, Subject, Timestamp,
+    Digest, NodeId, Subject, Timestamp, UserId,
     backup_target::{
         AttemptFailure, BackupTicket, CatalogEntry, MINUTE_MS, ReportTarget, RepositoryKey, RepositoryReport,
         RepositoryTask, RestoreProof, TargetFault, TargetFaultKind, TargetReach, TargetReport,
@@ -134,6 +134,14 @@ impl State {
         })
     }
 
+    /// Gives a discovered project its two-person rule. Unknown approvers are dropped, because an administrator
+    /// could create users with their ids.
+    fn adopt_rule(&mut self, key: &RepositoryKey, approvers: Option<&BTreeSet<UserId>>) {
+        let Some(mut approvers) = approvers.cloned() else { return };
+        approvers.retain(|it| self.tenancy.users.contains_key(it));
+        self.tenancy.approvers.entry(key.project).or_insert(approvers);
+    }
+
     fn list_repository(&mut self, key: &RepositoryKey, locked_until: Option<Timestamp>) {
         let Some(target) = self.backups.targets.get(&key.target) else { return };
         let (identity, country) = (target.access.identity.clone(), target.settings.country);
@@ -239,8 +247,9 @@ impl Change<'_> {
                 }
                 state.list_repository(key, None);
             }
-            RepositoryReport::Discovered { sealed_password } => {
-                repository.status.sealed_password = Some(sealed_password.clone())
+            RepositoryReport::Discovered { sealed_password, approvers } => {
+                repository.status.sealed_password = Some(sealed_password.clone());
+                state.adopt_rule(key, approvers.as_ref());
             }
             RepositoryReport::Expired(snapshots) => repository.expire(snapshots),
             RepositoryReport::Gone(snapshots) => state.record_gone(key, &mut repository, snapshots),
@@ -267,14 +276,7 @@ impl Change<'_> {
                 state.list_repository(key, *locked_until);
             }
             RepositoryReport::Proved { objects, duration_ms, failure } => {
-                for object in objects {
-                    let Some(status) = repository.objects.get_mut(object) else { continue };
-                    status.proof_failure =
-                        failure.as_ref().map(|why| failed(status.proof_failure.as_ref(), why, now));
-                    if failure.is_none() {
-                        status.proof = Some(RestoreProof { at: now, duration_ms: *duration_ms });
-                    }
-                }
+                repository.proved(objects, *duration_ms, failure.as_deref(), now)
             }
         }
         state.backups.repositories.insert(key.clone(), repository);
@@ -309,6 +311,16 @@ impl Repository {
             self.status.failures.insert(task, failed(before.as_ref(), why, now));
         } else {
             self.status.done_at.insert(task, now);
+        }
+    }
+
+    fn proved(&mut self, objects: &[Subject], duration_ms: u64, failure: Option<&str>, now: Timestamp) {
+        for object in objects {
+            let Some(status) = self.objects.get_mut(object) else { continue };
+            status.proof_failure = failure.map(|why| failed(status.proof_failure.as_ref(), why, now));
+            if failure.is_none() {
+                status.proof = Some(RestoreProof { at: now, duration_ms });
+            }
         }
     }
 

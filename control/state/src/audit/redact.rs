@@ -134,7 +134,7 @@ fn emptied_backup_report(mut command: Box<ReportTarget>) -> Option<Box<ReportTar
         RepositoryReport::Failed { why, .. } | RepositoryReport::Proved { failure: Some(why), .. } => {
             why.clear()
         }
-        RepositoryReport::Discovered { sealed_password } => sealed_password.clear(),
+        RepositoryReport::Discovered { sealed_password, .. } => sealed_password.clear(),
         _ => return None,
     }
     Some(command)

@@ -99,14 +99,14 @@ impl Loaded {
                 .backups
                 .of_project(request.project)
                 .find_map(|(_, it)| it.status.deleted_project.as_deref());
-            if let (Some(SavedRecord { spec: SavedSpec::Project(saved), .. }), Some(last)) =
-                (&mut project, last)
-            {
-                (saved.roles, saved.approvers, saved.rules) = (
-                    last.roles.clone(),
-                    state.tenancy.approvers.get(&Some(request.project)).cloned(),
-                    last.rules.clone(),
-                );
+            if let Some(SavedRecord { spec: SavedSpec::Project(saved), .. }) = &mut project {
+                if let Some(last) = last {
+                    (saved.roles, saved.approvers, saved.rules) =
+                        (last.roles.clone(), None, last.rules.clone());
+                }
+                if let Some(approvers) = state.tenancy.approvers.get(&Some(request.project)) {
+                    saved.approvers = Some(approvers.clone());
+                }
             }
         }
         loaded.records.extend(project.map(|it| (owner, it)));

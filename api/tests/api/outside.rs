@@ -1,9 +1,12 @@
 //! Tests of what `where` lists outside the city, and of policies for data in transit.
 
 use axum::http::Method;
-use scp_api::{cluster::Consensus, v1};
+use scp_api::{
+    cluster::{Consensus, SavedVolume},
+    v1,
+};
 use scp_model::{
-    Actor, Command,
+    Actor, Command, Digest, Kind,
     command::{RemoveNode, UpdateNode},
     node::{Evidence, Liveness, NodeProfile},
 };
@@ -13,7 +16,7 @@ use uuid::Uuid;
 use crate::{
     ask::Reply,
     cities::{OTHER_CITY, change_treaty, partners},
-    city::{FakeCity, Fault, profile},
+    city::{FakeCity, Fault, OTHER, name, profile},
 };
 
 const RULES: &str = "/v1/projects/default/data-rules";
@@ -201,6 +204,31 @@ async fn a_snapshot_with_another_projects_data_needs_as_strict_a_policy() {
     };
     snapshot("personal:eea,US").await.problem("data_forbidden");
     snapshot("personal:eea").await.ok();
+}
+
+#[tokio::test]
+async fn a_restored_backup_with_another_projects_data_needs_as_strict_a_policy() {
+    let (_, city) = with_a_personal_image().await;
+    city.post("stranger", "/v1/volumes", json!({ "name": "maps", "image": "atlas", "size_mib": 8 }))
+        .await
+        .ok();
+    let schedule = json!({
+        "name": "nightly", "project": "other", "volume": "maps", "folder": "/mnt/backup",
+        "passphrase": "correct horse battery staple",
+    });
+    city.post("admin", "/v1/backup-schedules", schedule).await.ok();
+    let (state, id) = (city.cluster.snapshot(), Digest([1; 32]));
+    let volume = state.find_resource(Kind::Volume, Some(OTHER), "maps").expect("the volume exists").id;
+    let (project, name, at) = (OTHER, name("maps"), state.time);
+    let saved = SavedVolume { set: None, id, volume, project, name, at, size_bytes: 4, boots: false };
+    city.cluster.backups.lock().expect("no panic").push(saved);
+    let restore = async || {
+        let target = format!("/v1/images/{}?name=old&project=other&backup=nightly:{id}", Uuid::new_v4());
+        city.by("stranger", Method::PUT, &target).send().await
+    };
+    restore().await.problem("data_forbidden");
+    city.put("admin", "/v1/projects/other/data-rules", rules("personal:eea")).await.ok();
+    restore().await.ok();
 }
 
 #[tokio::test]

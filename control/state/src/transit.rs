@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Country, Kind, ProjectId, Rejection, ResourceId, Subject, Timestamp, Unit,
+    Country, Kind, ProjectId, Rejection, Subject, Timestamp, Unit,
     backup::BackupSchedule,
     holding::Holding,
     node::Node,
@@ -104,9 +104,9 @@ impl State {
         self.forbids_parts(&[Part { project, class: None }], self.law_in(country), now)
     }
 
-    /// Finds another project whose policy restricts a volume's data, and is stricter than that of `project`. A
+    /// Finds another project whose policy restricts an object's data, and is stricter than that of `project`. A
     /// copy in `project` would escape that policy. Public data is exempt, as it is in flattening.
-    pub fn stricter_owner(&self, volume: ResourceId, project: ProjectId) -> Option<ProjectId> {
+    pub fn stricter_owner(&self, source: Subject, project: ProjectId) -> Option<ProjectId> {
         let own = self.residency.projects.get(&project).cloned().unwrap_or_default();
         let is_stricter = |part: &Part| {
             self.residency.projects.get(&part.project).into_iter().flat_map(|it| it.all()).any(|rules| {
@@ -114,7 +114,7 @@ impl State {
                     && !is_as_strict(own.next.as_ref().unwrap_or(&own.rules), rules)
             })
         };
-        let parts = self.parts_of(Holding::VolumeBackup(volume)).into_iter();
+        let parts = self.parts_of_copy(source).into_iter();
         let mut foreign = parts.filter(|it| it.project != project && it.class != Some(DataClass::Public));
         foreign.find(is_stricter).map(|part| part.project)
     }

@@ -93,6 +93,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
         CopySource::Backup(reference) => {
             let found = backup::find(call, *reference).await?;
             backup::fits_image(&found.backup)?;
+            backup::keeps_policy(call, &found.backup, project)?;
             take(call.cluster().read_backup(reference.schedule, found.backup).await?).await?
         }
         CopySource::City(from) => pull::take(run, origin.insert(from.clone()), id, project).await?,

@@ -168,6 +168,7 @@ async fn find_set(
         let why = format!("was not taken with all disks of its VM; see: scpctl backup list {}", backup.name);
         return Err(Problem::invalid_field("backup", why));
     };
+    set.iter().try_for_each(|it| backup::keeps_policy(&run.call, it, work.project))?;
     let sources: Vec<SourceVolume> = set
         .iter()
         .map(|it| SourceVolume { id: it.volume, name: it.name.clone(), is_root: it.boots })

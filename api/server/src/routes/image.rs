@@ -12,7 +12,7 @@ use std::{
 use axum::extract::{Path, Request};
 use futures::StreamExt;
 use scp_model::{
-    Command, ImageId, Kind, Level, OperationId, ProjectId, ResourceId, Subject,
+    Command, ImageId, Kind, Level, OperationId, ProjectId, ResourceId, Subject, Unit,
     command::{ChangeImage, CreateImage, DeleteImage, ImageChange, RegisterImage},
     explain::Obstacle,
     holding::Holding,
@@ -389,7 +389,12 @@ pub fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem>
 
 /// Refuses a snapshot or copy of a volume that would take another project's data out of its policy.
 pub fn copy_keeps_policy(call: &Call, volume: ResourceId, project: ProjectId) -> Result<(), Problem> {
-    let Some(owner) = call.state.stricter_owner(volume, project) else { return Ok(()) };
+    data_keeps_policy(call, Unit::Replica(volume).subject(), project)
+}
+
+/// Like [`copy_keeps_policy`], for a volume whose data comes from any object or project.
+pub(crate) fn data_keeps_policy(call: &Call, source: Subject, project: ProjectId) -> Result<(), Problem> {
+    let Some(owner) = call.state.stricter_owner(source, project) else { return Ok(()) };
     let detail =
         "the volume has data of another project, and a copy would not be under that project's policy";
     Err(Problem::new(Code::DataForbidden, detail).remedy(format!(

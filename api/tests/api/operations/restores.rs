@@ -8,6 +8,7 @@ use scp_model::{
     backup_target::{DAY_MS, ReportTarget, RepositoryReport, TargetReport},
     command::{DeleteProject, EraseProject},
     database::Database,
+    image::Visibility,
     operation::OperationPhase,
     saved::SavedSettings,
 };
@@ -23,7 +24,7 @@ use super::{
 };
 use crate::{
     apps::push,
-    city::{DEFAULT, FakeCity, name},
+    city::{DEFAULT, FakeCity, OTHER, name},
     two_people::{RULE, approve, opened},
 };
 
@@ -193,6 +194,25 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
     assert!(state.tenancy.approvers[&Some(project)].iter().eq([&manager]));
     let rule = format!("/v1/two-person-rule?project={project}");
     opened(city.put("admin", &rule, json!({ "approvers": [] })).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_does_not_free_a_volume_from_the_policy_of_an_image_that_is_no_longer_shared() {
+    let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
+    city.image("scans").await;
+    city.post("member", "/v1/volumes", json!({ "name": "maps", "image": "scans", "size_mib": 10 }))
+        .await
+        .ok();
+    let rules = json!({ "classes": ["personal"], "policy": ["personal:home"] });
+    city.put("admin", "/v1/projects/other/data-rules", rules).await.ok();
+    let mut state = city.cluster.snapshot();
+    let id = state.find_image(DEFAULT, "scans").expect("the image exists").id;
+    let image = state.compute.images.get_mut(&id).expect("the image exists");
+    (image.project, image.visibility) = (OTHER, Visibility::Private);
+    city.cluster.reset(state);
+    back_up(&city.cluster);
+    let done = restore(&city, "member", json!({ "kind": "volume", "name": "maps", "as": "old" })).await;
+    assert_eq!(done["error"]["code"], "data_forbidden", "{done}");
 }
 
 /// Whether `new` has all that `old` has. It may have further fields.

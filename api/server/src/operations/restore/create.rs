@@ -28,7 +28,7 @@ use crate::{
     errors::internal,
     naming::Asked,
     operations::Run,
-    routes::resource::Made,
+    routes::{image::data_keeps_policy, resource::Made},
     v1::Problem,
 };
 
@@ -156,7 +156,10 @@ impl Creation {
                 Spec::Subnet(it) => it.may_be_made(&self.trial)?,
                 Spec::LoadBalancer(it) => it.may_be_made(&self.trial)?,
                 Spec::Volume(it) if fills => {
-                    it.image.take_if(|id| self.trial.state.usable_image(*id, selection.project).is_err());
+                    let (call, project) = (&self.trial, selection.project);
+                    if let Some(id) = it.image.take_if(|id| call.state.usable_image(*id, project).is_err()) {
+                        data_keeps_policy(call, Subject::Image(id), project)?;
+                    }
                 }
                 _ => {}
             }

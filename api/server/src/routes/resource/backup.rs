@@ -19,6 +19,7 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     operations::{Prefer, restore::volume::SCHEDULE_RESTORE_KIND, workflow},
+    routes::image::data_keeps_policy,
     v1::{self, Problem},
     view::{self, node_reference},
 };
@@ -309,6 +310,13 @@ pub(crate) fn resolve(call: &Call, text: &str, project: Option<&str>) -> Result<
         schedule: schedule.id,
         backup: id.parse().map_err(|_| Problem::not_found("backup", text))?,
     })
+}
+
+/// Refuses a restore into `project` that would take another project's data out of its policy.
+pub(crate) fn keeps_policy(call: &Call, saved: &SavedVolume, project: ProjectId) -> Result<(), Problem> {
+    let volume = Subject::Resource(ResourceKey { kind: Kind::Volume, id: saved.volume });
+    let exists = call.state.project_of(volume) == Some(saved.project);
+    data_keeps_policy(call, if exists { volume } else { Subject::Project(saved.project) }, project)
 }
 
 /// Refuses a backup that no image can hold, before it is read.

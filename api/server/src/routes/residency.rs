@@ -5,9 +5,9 @@ use std::str::FromStr;
 use axum::extract::Path;
 use scp_client::signed::{self, Said};
 use scp_model::{
-    Command, Country, Kind, ResourceKey, Subject, Timestamp,
+    Command, Country, Kind, ProjectId, ResourceKey, Subject, Timestamp,
     command::{ConfirmErasure, SetController, SetDataClass, SetDataRules, SetLegalBasis},
-    residency::{DataRules, LegalBasis, Policy},
+    residency::{DataClass, DataRules, LegalBasis, Policy},
     tenancy::Project,
 };
 
@@ -66,9 +66,31 @@ pub(crate) async fn set_data_rules(
     if let Some(meant) = view::countries_in(&rules).find_map(|country| call.state.misnomer(country)) {
         return Err(Problem::invalid_field("policy", meant));
     }
+    keeps_installed_classes(&call, project, rules.class())?;
     let set = SetDataRules { project, rules, moves_data: body.move_data };
     call.commit(Command::SetDataRules(Box::new(set))).await?;
     told(&call, call.made(call.state.tenancy.projects.get(&project))?)
+}
+
+/// Refuses to lower a project's class below that of a release that was installed from another city.
+fn keeps_installed_classes(call: &Call, project: ProjectId, highest: DataClass) -> Result<(), Problem> {
+    if highest >= call.state.class_of_project(project) {
+        return Ok(());
+    }
+    let own = call.state.resources_and_trash_of(Kind::App).filter(|it| it.project == Some(project));
+    for app in own.filter_map(|it| call.state.app(it.id)) {
+        let templates = app.status.releases.values().map(|it| &it.template).chain([&app.spec.template]);
+        for origin in templates.filter_map(|it| it.origin.as_deref()) {
+            // The installation has verified the signature.
+            let Some(Said::Origin(entry)) = signed::unverified(&origin.document) else { continue };
+            let class = entry.data_class.as_deref().and_then(|it| it.parse::<DataClass>().ok());
+            if let Some(class) = class.filter(|it| *it > highest) {
+                let why = format!("app {} came from {} as {class} data", app.resource.name, origin.city);
+                return Err(Problem::invalid_field("classes", why));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn all_of<T: FromStr, All: FromIterator<T>>(texts: &[String]) -> Result<All, T::Err> {
@@ -230,7 +252,7 @@ pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Pro
     }
     let period = view::Period { now, at, since: valid(since).map(|since| since.0) };
     let wanted = project.map(|project| project.id);
-    let shows = |owner: Option<scp_model::ProjectId>| match owner {
+    let shows = |owner: Option<ProjectId>| match owner {
         // Always show the city's own log, which holds every project's names and settings.
         None => true,
         Some(owner) => {

@@ -241,4 +241,8 @@ async fn an_erasure_leaves_a_load_balancers_logs_on_a_server_that_is_down() {
     city.cluster.reset(state);
     city.by("admin", Method::POST, "/v1/projects/other/erase").send().await.ok();
     assert!(city.get("admin", "/v1/erasures/other").await.ok()["left"].to_string().contains("app_logs"));
+    city.cluster.must(Command::RemoveNode(RemoveNode { node: city.add_node("n33"), force: false }));
+    let said: v1::Where = serde_json::from_value(city.get("reader", "/v1/where").await.ok()).expect("a list");
+    let logs = said.holdings.into_iter().filter(|it| it.kind == "app_logs" && it.name == "(leftovers)");
+    assert_eq!(Vec::from_iter(logs.map(|it| it.node.name)), ["n2", "n33"]);
 }

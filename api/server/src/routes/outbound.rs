@@ -1,15 +1,18 @@
 //! The outbound proxy and the mail relay: validation of their settings, the connection test, and the mail queue.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
 };
-use scp_cluster::requests::{GetMailQueue, QUICK, SLOW, TestOutbound};
+use scp_cluster::{
+    QueuedMail,
+    requests::{GetMailQueue, QUICK, SLOW, TestOutbound},
+};
 use scp_model::{
-    Kind, Level, ResourceKey, Subject,
+    Kind, Level, NodeId, ResourceKey, Subject,
     alert::Alert,
     app::settings::{MailOauth, MailRelay, without_login},
     backup_target::TargetLocation,
@@ -24,6 +27,7 @@ use crate::{
     input::alert::{self, Destination},
     invalid::Invalid,
     v1::{self, Problem},
+    view::node_reference,
 };
 
 const MICROSOFT_SCOPE: &str = "https://outlook.office365.com/.default";
@@ -78,6 +82,21 @@ fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
     all.into_iter().filter_map(|(url, authority)| Some((alert::origin(&url)?, authority))).collect()
 }
 
+/// The length and the first mails of each server's queue; `None` if the server does not answer.
+pub(super) async fn mail_queues(
+    call: &Call,
+    timeout: Duration,
+) -> Vec<(NodeId, Option<(u64, Vec<QueuedMail>)>)> {
+    let mut requests = Vec::new();
+    for node in call.state.nodes.values().filter(|node| knows(node, Level::FOURTH)) {
+        let (id, is_up) = (node.id, node.is_up());
+        requests.push(async move {
+            (id, if is_up { call.cluster().call(id, GetMailQueue {}, timeout).await.ok() } else { None })
+        });
+    }
+    join_all(requests).await
+}
+
 /// The applications' mail that the relay has not accepted yet, without addresses and content.
 #[utoipa::path(get, path = "/v1/mail-queue", tag = "city",
     responses(
@@ -85,15 +104,9 @@ fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_mail_queue(call: Call) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
-    let (call, mut requests) = (&call, Vec::new());
-    for node in call.state.nodes.values().filter(|node| knows(node, Level::FOURTH)) {
-        let (id, name, is_up) = (node.id, node.profile.name.to_string(), node.is_up());
-        requests.push(async move {
-            (name, if is_up { call.cluster().call(id, GetMailQueue {}, QUICK).await.ok() } else { None })
-        });
-    }
     let mut queue = v1::MailQueue { total: 0, mails: Vec::new(), unreachable: Vec::new() };
-    for (node, reply) in join_all(requests).await {
+    for (node, reply) in mail_queues(&call, QUICK).await {
+        let node = node_reference(&call.state, node).name;
         let Some((total, mails)) = reply else {
             queue.unreachable.push(node);
             continue;

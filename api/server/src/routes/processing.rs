@@ -32,7 +32,7 @@ const DAY_S: u64 = 24 * 3600;
         (status = 200, body = v1::ProcessingRecord),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_processing(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
-    let places = said(&call, &v1::WhereQuery { project: query.project, ..Default::default() })?;
+    let places = said(&call, &v1::WhereQuery { project: query.project, ..Default::default() }).await?;
     let is_shown = |project: &&Project| {
         places.project.as_ref().is_none_or(|wanted| wanted.id == project.id.to_string())
             && call.allowed(Action::WhereRead, Scope::Project(project.id))

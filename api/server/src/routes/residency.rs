@@ -1,6 +1,6 @@
 //! Routes for data residency: permitted and actual data locations.
 
-use std::str::FromStr;
+use std::{str::FromStr, time::Duration};
 
 use axum::extract::Path;
 use scp_client::signed::{self, Said};
@@ -21,13 +21,11 @@ use crate::{
     view,
 };
 
+/// How long the list waits for a server's mail queue. A hung server must not hold it up.
+const MAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Data that the city's state does not record.
-const NOT_LISTED: [&str; 4] = [
-    "mail that was queued before a policy excluded its server, or the relay was unset (scpctl mail queue)",
-    "the logs and mail of purged applications and load balancers on a server that is down or was removed",
-    "what root exported without a quorum",
-    "what leaves through a VM, an application, a share or iSCSI",
-];
+const NOT_LISTED: [&str; 2] =
+    ["what root exported without a quorum", "what leaves through a VM, an application, a share or iSCSI"];
 
 fn told(call: &Call, project: &Project) -> Answer {
     let shows_data = call.allowed(Action::WhereRead, Scope::Project(project.id));
@@ -185,7 +183,7 @@ pub(crate) async fn set_legal_basis(
         (status = 200, body = v1::Where),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_where(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
-    call.ok(&said(&call, &query)?)
+    call.ok(&said(&call, &query).await?)
 }
 
 /// The locations of all stored data, as a document that this node signs. It can be checked without the city:
@@ -195,7 +193,7 @@ pub(crate) async fn show_where(call: Call, Params(query): Params<v1::WhereQuery>
         (status = 200, body = v1::SignedText),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_where_signed(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
-    let said = said(&call, &query)?;
+    let said = said(&call, &query).await?;
     let certificate = call.cluster().certificate()?;
     let text = signed::sign(&Said::Where(said), &certificate, |message| call.cluster().sign(message));
     call.ok(&v1::SignedText { text })
@@ -235,11 +233,35 @@ pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controll
     call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
 }
 
-pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
+/// Finds the servers that have queued mail now. Also returns all that the list omits.
+async fn queued_mail(call: &Call, query: &v1::WhereQuery) -> (view::MailHolders, Vec<String>) {
+    let (mut holders, mut omitted) = (view::MailHolders::new(), Vec::from(NOT_LISTED.map(str::to_owned)));
+    if query.at.is_some() || query.since.is_some() {
+        omitted.push("logs and mail that have left their server".to_owned());
+    }
+    let has_apps = call.state.resources_and_trash_of(Kind::App).next().is_some();
+    if !has_apps {
+        return (holders, omitted);
+    }
+    for (node, reply) in super::outbound::mail_queues(call, MAIL_TIMEOUT).await {
+        let Some((_, mails)) = reply else {
+            let name = view::node_reference(&call.state, node).name;
+            omitted.push(format!("mail that was queued on {name}, which does not answer"));
+            continue;
+        };
+        for mail in mails {
+            holders.entry(mail.app).or_default().insert(node);
+        }
+    }
+    (holders, omitted)
+}
+
+pub(super) async fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
     let project = query.project.as_deref().map(|text| call.find_project(text)).transpose()?;
     if let Some(project) = project {
         call.may(Action::WhereRead, Scope::Project(project.id))?;
     }
+    let (mail, not_listed) = queued_mail(call, query).await;
     let now = call.cluster().now().max(call.state.time);
     let mut invalid = Invalid::default();
     let time = |text: &Option<String>| text.as_deref().map(str::parse::<v1::Time>).transpose();
@@ -260,7 +282,7 @@ pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Pro
                 && call.allowed(Action::WhereRead, Scope::Project(owner))
         }
     };
-    let holdings = view::holdings(&call.state, &period, shows);
+    let holdings = view::holdings(&call.state, &period, &mail, shows);
     if holdings.len() > WHERE_ENTRIES_MAX {
         return Err(Problem::new(Code::TooLarge, format!("these are {} entries", holdings.len()))
             .remedy("Ask for one project at a time: scpctl where --project PROJECT"));
@@ -279,6 +301,6 @@ pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Pro
         project: project.map(|project| view::project_reference(&call.state, project.id)),
         holdings,
         warnings,
-        not_listed: NOT_LISTED.map(str::to_owned).into(),
+        not_listed,
     })
 }

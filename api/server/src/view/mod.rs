@@ -58,7 +58,7 @@ pub(crate) use self::{
     federation::countries_in,
     node::{applicant, join_token, node, phase as node_phase},
     outside::ending_transfers,
-    residency::{Period, holdings, legal_basis, project_data, warnings},
+    residency::{MailHolders, Period, holdings, legal_basis, project_data, warnings},
     safeguards::without_outside_backup,
     status::{Quorum, Seen, counts, in_grace, status},
     storage::{added as added_disk, disks, iscsi_server},

@@ -1,7 +1,9 @@
 //! API views of data residency: permitted and actual data locations.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use scp_model::{
-    Country, Kind, NodeId, ProjectId, Timestamp, Unit,
+    Country, Kind, NodeId, ProjectId, ResourceId, Subject, Timestamp, Unit,
     holding::{Held, Holding},
     residency::{self, LegalBasis, Location},
     tenancy::Project,
@@ -13,6 +15,10 @@ use crate::{health::count, v1};
 
 /// The kind of the entries for the logs of applications and load balancers, which are not holdings of the state.
 pub(super) const APP_LOGS: &str = "app_logs";
+const MAIL_QUEUE: &str = "mail_queue";
+
+/// The servers that have queued mail of each application.
+pub(crate) type MailHolders = BTreeMap<ResourceId, BTreeSet<NodeId>>;
 
 pub(crate) fn project_data(
     state: &State,
@@ -67,6 +73,7 @@ pub(crate) struct Period {
 pub(crate) fn holdings(
     state: &State,
     period: &Period,
+    mail: &MailHolders,
     shows: impl Fn(Option<ProjectId>) -> bool,
 ) -> Vec<v1::Holding> {
     let is_there = |held: &Held| held.since <= period.at && shows(held.project);
@@ -98,7 +105,8 @@ pub(crate) fn holdings(
     });
     let mut all: Vec<v1::Holding> =
         present.chain(past).chain(super::outside::entries(state, period, &shows)).collect();
-    all.extend(app_logs(state, period, &shows));
+    all.extend(leftovers(state, &all));
+    all.extend(app_logs(state, period, mail, &shows));
     all.sort_by(|a, b| {
         let order = |it: &v1::Holding| {
             let project = it.project.as_ref().map(|project| project.name.clone());
@@ -111,7 +119,12 @@ pub(crate) fn holdings(
 
 /// Lists the servers that may hold the logs of applications and load balancers: those that may serve them, and
 /// former servers until their erasure is confirmed. All other servers delete those logs.
-fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) -> bool) -> Vec<v1::Holding> {
+fn app_logs(
+    state: &State,
+    period: &Period,
+    mail: &MailHolders,
+    shows: impl Fn(Option<ProjectId>) -> bool,
+) -> Vec<v1::Holding> {
     let mut entries = Vec::new();
     let mut former = super::outside::entries(state, period, |owner| owner.is_none());
     former.retain(|it| {
@@ -125,11 +138,17 @@ fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) ->
             project: app.project.map(|project| project_reference(state, project)),
             ..server.clone()
         }));
-        for node in state.nodes.values().filter(|node| state.may_log_on(app, node)) {
+        for node in state.nodes.values() {
+            // Mail stays on a server that a policy has excluded, until it is delivered.
+            let forbidden = state.forbids_transit(Subject::Resource(app.key()), node, state.time);
+            if forbidden.is_some() && mail.get(&app.id).is_none_or(|it| !it.contains(&node.id)) {
+                continue;
+            }
             let since = app.created_at.max(node.joined_at);
             let held = Held { since, project: app.project, name: app.name.clone() };
             entries.extend((since <= period.at).then(|| v1::Holding {
-                kind: APP_LOGS.into(),
+                kind: if forbidden.is_some() { MAIL_QUEUE } else { APP_LOGS }.into(),
+                forbidden: forbidden.map(|it| it.to_string()),
                 node: node_reference(state, node.id),
                 zone: Some(node.profile.zone.to_string()),
                 in_trash: app.is_trashed(),
@@ -137,12 +156,36 @@ fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) ->
             }));
         }
         // The same servers may queue the application's mail, or hold its replicas.
-        if app.key().kind == Kind::App && state.app_settings().mail.is_some() {
-            let logs = entries[first..].to_vec();
-            entries.extend(logs.into_iter().map(|it| v1::Holding { kind: "mail_queue".into(), ..it }));
+        if app.key().kind == Kind::App && (state.app_settings().mail.is_some() || mail.contains_key(&app.id))
+        {
+            let mut logs = entries[first..].to_vec();
+            logs.retain(|it| it.kind == APP_LOGS);
+            entries.extend(logs.into_iter().map(|it| v1::Holding { kind: MAIL_QUEUE.into(), ..it }));
         }
     }
     entries
+}
+
+/// Lists the logs and mail that a server has not removed because it is down or has left. A purged application
+/// leaves no trace in the state, so these entries have no owner, and every project sees them.
+fn leftovers(state: &State, listed: &[v1::Holding]) -> Vec<v1::Holding> {
+    // The city's first application or load balancer creates these settings.
+    if state.resources_of(Kind::AppSettings).next().is_none() {
+        return Vec::new();
+    }
+    let is_absent = |it: &v1::Holding| match &it.outside {
+        Some(copy) => copy.on_former_server,
+        None => it.until.is_none() && state.find_node(&it.node.id).is_some_and(|node| !node.is_up()),
+    };
+    let servers = listed.iter().filter(|it| it.kind == Holding::Log.word() && is_absent(it));
+    let entries = servers.flat_map(|server| {
+        [APP_LOGS, MAIL_QUEUE].map(|kind| v1::Holding {
+            kind: kind.into(),
+            name: "(leftovers)".into(),
+            ..server.clone()
+        })
+    });
+    entries.collect()
 }
 
 fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: Timestamp) -> v1::Holding {

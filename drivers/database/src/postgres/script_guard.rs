@@ -3,6 +3,7 @@
 //! The script runs as the superuser, with the extension's schema on its search path, and tenants own that schema. A function,
 //! operator or type there could be a better match for a name in the script than the intended one. So the installation is refused
 //! while such an object exists, and none can be created, renamed or moved between that check and the end of the transaction.
+//! A script with dynamic SQL can compose any name, so its installation tolerates only tables and their array types.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -26,6 +27,8 @@ const WRITERS: &str = "
     WHERE locktype = 'transactionid' AND granted AND datname = current_database() AND pid <> pg_backend_pid()";
 const WRITERS_END_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of objects that a refusal names, so that a clipped report still has the remedy.
+const NAMED_MAX: usize = 10;
 
 /// Returns the start of a query that defines `needed`: the extension and all extensions that it requires.
 fn with_needed(extension: &str) -> String {
@@ -99,26 +102,30 @@ pub(super) async fn check_objects(
     // A call with one argument can also resolve to a cast to the type of that name, except to a row type.
     let objects = format!(
         "{needed} SELECT object.name FROM (
-            SELECT proname, pronamespace, proowner FROM pg_proc
-            UNION SELECT oprname, oprnamespace, oprowner FROM pg_operator
-            UNION SELECT typname, typnamespace, typowner FROM pg_type WHERE typtype <> 'c'
-        ) object (name, namespace, owner)
+            SELECT proname, pronamespace, proowner, false FROM pg_proc
+            UNION SELECT oprname, oprnamespace, oprowner, false FROM pg_operator
+            UNION SELECT typname, typnamespace, typowner, typelem <> 0 FROM pg_type WHERE typtype <> 'c'
+        ) object (name, namespace, owner, is_array)
         JOIN pg_roles ON pg_roles.oid = owner AND NOT rolsuper JOIN pg_namespace n ON n.oid = namespace
-        WHERE nspname = {} OR nspname IN (SELECT schema FROM needed)
-            OR n.oid IN (SELECT extnamespace FROM pg_extension JOIN needed ON extname = needed.name)",
+        WHERE (nspname = {} OR nspname IN (SELECT schema FROM needed)
+            OR n.oid IN (SELECT extnamespace FROM pg_extension JOIN needed ON extname = needed.name))",
         escape_literal(schema)
     );
     let names: BTreeSet<String> = column(client, &objects).await?.into_iter().collect();
     if names.is_empty() {
         return Ok(());
     }
+    let composable = match step {
+        Step::Install => column(client, &format!("{objects} AND NOT is_array")).await?,
+        Step::Update => Vec::new(),
+    };
     // An update can run any of the scripts. The empty version selects them all, because no script has it.
     let version = match step {
         Step::Install => "version",
         Step::Update => "''",
     };
     let versions = column(client, &format!("{needed} SELECT name || '--' || {version} FROM needed")).await?;
-    let used = tokio::task::spawn_blocking(move || used_by_scripts(&scripts, &names, &versions));
+    let used = tokio::task::spawn_blocking(move || used_by_scripts(&scripts, &names, &composable, &versions));
     let used: Vec<String> = used.await.map_err(io::Error::other)??.into_iter().collect();
     if used.is_empty() {
         return Ok(());
@@ -126,15 +133,17 @@ pub(super) async fn check_objects(
     Err(io::Error::other(format!(
         "its script runs as the superuser, and could call these functions, operators or types of the database's users: {}. \
          Move them to another schema until it is installed",
-        used.join(", ")
+        used[..used.len().min(NAMED_MAX)].join(", ")
     )))
 }
 
 /// Returns those of `names` that the scripts of `versions` use. Each version is `NAME--VERSION`; one without
-/// its own script is installed through the scripts of earlier versions.
+/// its own script is installed through the scripts of earlier versions. A script with dynamic SQL uses all of
+/// `composable`.
 fn used_by_scripts(
     dir: &Path,
     names: &BTreeSet<String>,
+    composable: &[String],
     versions: &[String],
 ) -> io::Result<BTreeSet<String>> {
     let mut used = BTreeSet::new();
@@ -145,11 +154,22 @@ fn used_by_scripts(
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with(&prefix) {
-                used.extend(used_by(names, &String::from_utf8_lossy(&fs::read(entry.path())?)));
+                let script = String::from_utf8_lossy(&fs::read(entry.path())?).into_owned();
+                used.extend(used_by(names, &script));
+                if !composable.is_empty() && has_dynamic_sql(&script) {
+                    used.extend(composable.iter().cloned());
+                }
             }
         }
     }
     Ok(used)
+}
+
+/// Whether a script has an `EXECUTE` other than that of a grant or a trigger.
+fn has_dynamic_sql(script: &str) -> bool {
+    let is_static =
+        |rest: &str| matches!(rest.split_whitespace().next(), Some("on" | "function" | "procedure"));
+    !script.to_ascii_lowercase().split("execute").skip(1).all(is_static)
 }
 
 /// Returns those of `names` that occur as words in a script. An operator always counts, because `IN`, `CASE`
@@ -171,6 +191,12 @@ fn used_by(names: &BTreeSet<String>, script: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn grants_and_triggers_are_not_dynamic_sql() {
+        assert!(has_dynamic_sql("DO $$ BEGIN EXECUTE'SELECT st_' || kind || '()'; END $$"));
+        assert!(!has_dynamic_sql("GRANT EXECUTE ON FUNCTION f TO r; CREATE TRIGGER t EXECUTE FUNCTION f()"));
+    }
 
     #[test]
     fn a_script_uses_its_words_and_any_operator() {

@@ -80,11 +80,6 @@ fn marked(mode: u32) -> (sattr3, nfstime3) {
     (sattr3 { atime: set_atime::SET_TO_CLIENT_TIME(mark), ..with_mode(mode) }, mark)
 }
 
-fn refuse_if_marked_by_another(entry: Entry, own: nfstime3) -> Result<Entry> {
-    let found = entry.attributes.atime;
-    if found.nseconds % MARK_STEP == MARK && found != own { Err(Errno::EXIST) } else { Ok(entry) }
-}
-
 fn copy(place: &diropargs3<'_>) -> diropargs3<'static> {
     diropargs3 { dir: place.dir.clone(), name: place.name.clone_to_owned() }
 }
@@ -231,10 +226,34 @@ impl Share {
                 // Try again: another node has removed the file, or it was lost with a server that had not
                 // confirmed it.
                 Err(Errno::NOENT | Errno::STALE) => {}
-                Ok(entry) if flags & libc::O_EXCL != 0 => return refuse_if_marked_by_another(entry, mark),
+                Ok(entry) if flags & libc::O_EXCL != 0 => return self.claim(entry, mark).await,
                 opened => return opened,
             }
         }
+    }
+
+    /// Decides whether a retried creation has made this entry. A server that fails in the middle of one leaves
+    /// no mark, so the first node to add its own wins.
+    async fn claim(&self, mut entry: Entry, mark: nfstime3) -> Result<Entry> {
+        let is_marked = |it: &fattr3| it.atime.nseconds % MARK_STEP == MARK;
+        while !is_marked(&entry.attributes) {
+            let (mut lock, handle) = (self.nfs.append_lock(entry.inode).await, entry.handle.clone());
+            let add_mark = async {
+                let found = self.attributes_of(handle.clone()).await?;
+                let own = sattr3 { atime: set_atime::SET_TO_CLIENT_TIME(mark), ..sattr3::default() };
+                if is_marked(&found) {
+                    Ok(found.atime)
+                } else {
+                    self.set_attributes_of(handle, own).await.map(|_| mark)
+                }
+            };
+            tokio::select! {
+                biased;
+                () = lock.lost() => {}
+                winner = add_mark => entry.attributes.atime = winner?,
+            }
+        }
+        if entry.attributes.atime == mark { Ok(entry) } else { Err(Errno::EXIST) }
     }
 
     /// Opens a file that an earlier attempt or another node has created.
@@ -259,7 +278,7 @@ impl Share {
         let arguments = nfs3::MKDIR3args { where_: self.place(name).await?, attributes };
         match call!(self, NFSPROC3_MKDIR, arguments => MKDIR3resok).unless_repeated(Errno::EXIST)? {
             Some(_) => self.lookup(name).await,
-            None => refuse_if_marked_by_another(self.lookup(name).await?, mark),
+            None => self.claim(self.lookup(name).await?, mark).await,
         }
     }
 

@@ -5,7 +5,11 @@ use std::{
     ffi::{OsStr, OsString},
     fs::{self, File},
     io::{ErrorKind, Read, Write},
-    os::unix::{ffi::OsStrExt, fs::FileExt, process::CommandExt},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{FileExt, MetadataExt},
+        process::CommandExt,
+    },
     path::Path,
     process::{Child, Command},
     sync::atomic::Ordering::SeqCst,
@@ -147,6 +151,22 @@ pub fn a_repeated_call_spares_a_newer_file_of_the_same_name(rig: &mut Rig) {
         assert_eq!(fs::read_to_string(there.join("file")).unwrap(), "new", "{script}");
     }
     assert_eq!(fs::read_to_string(there.join("moved")).unwrap(), "old");
+
+    // A retried creation claims an entry that a failed server left unmarked, so another node's retry is refused.
+    for (procedure, script) in
+        [(NFS_PROGRAM::NFSPROC3_CREATE, "set -C; : >"), (NFS_PROGRAM::NFSPROC3_MKDIR, "mkdir")]
+    {
+        let name = format!("lock-{}", procedure as u32);
+        let is_marked = || fs::metadata(there.join(&name)).is_ok_and(|it| it.atime_nsec() % 10_000 == 7_777);
+        UNANSWERED.store(procedure as u32, SeqCst);
+        std::thread::scope(|scope| {
+            scope.spawn(|| shell(&here, &format!("{script} {name}")));
+            wait_until("the entry is created", is_marked);
+            shell(&there, &format!("touch -c -a -d @1 {name}"));
+            HANG_UP.notify_one();
+        });
+        wait_until("the entry is claimed", is_marked);
+    }
 }
 
 pub fn a_delayed_call_overtakes_no_later_one(rig: &mut Rig) {

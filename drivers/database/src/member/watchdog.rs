@@ -2,6 +2,7 @@
 //!
 //! A slow engine must never be killed, as [`scp_host::watchdog`] would in the end: it would start its replay over, for ever.
 //! An engine is hung only if its main thread, which does little but accept connections, does not even run while connections wait;
+//! if that thread computes for minutes without a pause;
 //! or if it leaves the platform's queries unanswered for minutes, and uses neither a processor nor its disk.
 //!
 //! The watchdog is a task of its own, because a member can be waiting for the engine without a limit.
@@ -13,7 +14,7 @@ use scp_host::process;
 use scp_model::database;
 use tokio::{
     task::AbortHandle,
-    time::{MissedTickBehavior, interval, timeout},
+    time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
 use crate::{
@@ -28,6 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const HUNG_AFTER_CHECKS: u32 = 4;
 /// Interval between checks for a deadlock. It is longer, because the evidence is weaker.
 const DEADLOCK_INTERVAL: Duration = Duration::from_secs(40);
+/// Clock ticks of 10 ms that a spinning thread uses within [`TIMEOUT`]. A starved thread is runnable too, but uses fewer.
+const SPINNING_TICKS: u64 = 20;
 
 /// Task that watches an engine until it is dropped.
 pub(super) struct Watchdog(AbortHandle);
@@ -45,6 +48,7 @@ impl Watchdog {
                 tokio::select! {
                     () = until_hung(INTERVAL, || inspect(&*engine, &site, kind)) => {}
                     () = until_hung(DEADLOCK_INTERVAL, || find_deadlocked(&*engine, &site)) => {}
+                    () = until_hung(DEADLOCK_INTERVAL, || find_spinning(&site, kind)) => {}
                 }
                 tracing::warn!(database = %site.database, "a hung engine is killed");
                 if let Err(error) = site.end(&[]).await {
@@ -88,11 +92,49 @@ async fn inspect(engine: &dyn Engine, site: &Site, kind: database::Engine) -> Op
     if is_well || matches!(thread_state(pid.as_raw_nonzero()), Some('R' | 'D')) {
         return None;
     }
-    // Even for a hung engine, the kernel completes the connection until the listen backlog is full.
-    match timeout(TIMEOUT, reach::connect(pid, (Ipv4Addr::LOCALHOST, kind.port()).into())).await {
-        Ok(Err(_)) => None,
-        Ok(Ok(_)) | Err(_) => Progress::of(pid),
+    if is_listening(pid, kind).await { Progress::of(pid) } else { None }
+}
+
+/// Connects to an engine. Even for a hung one, the kernel completes the connection until the listen backlog is full.
+async fn is_listening(pid: Pid, kind: database::Engine) -> bool {
+    let connected = timeout(TIMEOUT, reach::connect(pid, (Ipv4Addr::LOCALHOST, kind.port()).into())).await;
+    !matches!(connected, Ok(Err(_)))
+}
+
+/// The counters of a main thread that stand still in a busy loop. Serving a connection raises them: the thread
+/// forks, or waits for the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Pauses {
+    pid: Pid,
+    sleeps: u64,
+    page_faults: u64,
+}
+
+impl Pauses {
+    /// Returns the counters, and the thread's processor time in clock ticks.
+    fn of(pid: Pid) -> Option<(Self, u64)> {
+        let id = pid.as_raw_nonzero();
+        let read = |name: &str| fs::read_to_string(format!("/proc/{id}/task/{id}/{name}")).ok();
+        let (stat, status) = (read("stat")?, read("status")?);
+        // The fields are numbered as in proc(5). Time in the kernel is left out, because it includes memory reclaim.
+        let field = |number: usize| stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse::<u64>().ok();
+        let sleeps = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
+        Some((Self { pid, sleeps: sleeps.trim().parse().ok()?, page_faults: field(10)? }, field(14)?))
     }
+
+    /// Returns the counters if the main thread only computes during `period`.
+    async fn if_spinning(pid: Pid, period: impl Future<Output = ()>) -> Option<Self> {
+        let (before, ticks_before) = Self::of(pid)?;
+        period.await;
+        let (now, ticks) = Self::of(pid)?;
+        (now == before && ticks >= ticks_before + SPINNING_TICKS).then_some(now)
+    }
+}
+
+/// Detects a busy loop in the main thread. MariaDB recovers in that thread, but does not listen meanwhile.
+async fn find_spinning(site: &Site, kind: database::Engine) -> Option<Pauses> {
+    let pauses = Pauses::if_spinning(process::find(&site.pid)?, sleep(TIMEOUT)).await?;
+    is_listening(pauses.pid, kind).await.then_some(pauses)
 }
 
 /// Returns the engine's process if it neither answers a query nor works.
@@ -142,5 +184,26 @@ mod tests {
         let mut seen = seen.into_iter().map(|switches| Some(Progress { pid, switches: switches? }));
         until_hung(INTERVAL, || ready(seen.next().expect("it has ended by then"))).await;
         assert_eq!(seen.count(), 1);
+    }
+
+    #[tokio::test]
+    async fn only_a_thread_that_computes_without_a_pause_is_spinning() {
+        let forks = "while :; do i=0; while [ $i -lt 2000 ]; do i=$((i + 1)); done; (:); done";
+        for (script, is_spinning) in [("while :; do :; done", true), (forks, false)] {
+            let shell =
+                tokio::process::Command::new("sh").args(["-c", script]).kill_on_drop(true).spawn().unwrap();
+            let pid = Pid::from_raw(shell.id().unwrap().try_into().unwrap()).unwrap();
+            let computes = || async move {
+                let until = Pauses::of(pid).unwrap().1 + SPINNING_TICKS;
+                while Pauses::of(pid).unwrap().1 < until {
+                    sleep(Duration::from_millis(20)).await;
+                }
+            };
+            // The shell's start causes page faults.
+            computes().await;
+            assert_eq!(Pauses::if_spinning(pid, computes()).await.is_some(), is_spinning, "{script}");
+            rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();
+            assert_eq!(Pauses::if_spinning(pid, ready(())).await, None, "it gets no processor time");
+        }
     }
 }

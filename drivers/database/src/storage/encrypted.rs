@@ -111,7 +111,7 @@ pub(super) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
     if !is_mounted(at) {
         let key = key.ok_or_else(|| io::Error::other("its disk is encrypted, and the database is not"))?;
         unmount(&root_of(at)).await?;
-        if growing.exists() && is_detached(image).await? {
+        if growing.exists() && detach(image, at).await? {
             grow_unmounted(text(image)?).await?;
             fs::remove_file(&growing)?;
         }
@@ -147,8 +147,9 @@ async fn grow_unmounted(image: &str) -> io::Result<()> {
     tool("flock", &[image, "resize2fs", "-f", image]).await.map(drop)
 }
 
-/// Whether no mount namespace has the image any more.
-async fn is_detached(image: &Path) -> io::Result<bool> {
+/// Unmounts the image in other mount namespaces, such as QEMU's. Returns whether nothing uses it any more.
+async fn detach(image: &Path, at: &Path) -> io::Result<bool> {
+    super::health::detach(at).await?;
     for _ in 0..DETACH_POLLS {
         if tool("losetup", &["--associated", text(image)?]).await?.is_empty() {
             return Ok(true);
@@ -213,6 +214,8 @@ async fn copy_and_replace(disk: &Disk<'_>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::MetadataExt;
+
+    use tokio::io::AsyncReadExt;
 
     use super::*;
     use crate::storage;
@@ -280,6 +283,14 @@ mod tests {
             assert!(storage::ensure(&wrong).await.is_err() && !is_mounted(&at) && !is_mounted(&root_of(&at)));
         }
         assert!(storage::ensure(&disk).await.unwrap().is_encrypted);
+
+        // Another mount namespace holds a copy of the mount, as QEMU's does.
+        let mut holder = Command::new("unshare");
+        holder.args(["--mount", "sh", "-c", "echo; exec cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut holder = holder.kill_on_drop(true).spawn().unwrap();
+        holder.stdout.as_mut().unwrap().read_u8().await.unwrap();
+        storage::release(&at).await.unwrap();
+        assert!(!storage::ensure(&Disk { size_mib: 400, ..disk }).await.unwrap().needs_remount);
 
         let larger = Disk { size_mib: 600, ..disk };
         if storage::ensure(&larger).await.unwrap().needs_remount {

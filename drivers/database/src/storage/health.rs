@@ -83,11 +83,12 @@ pub(crate) async fn sync(at: &Path) -> io::Result<()> {
     Ok(tokio::task::spawn_blocking(move || rustix::fs::syncfs(root)).await??)
 }
 
-/// Unmounts a failed file system in all mount namespaces. While any namespace still has it, a new mount would
-/// reuse the failed instance.
+/// Unmounts a file system in all mount namespaces, by removing its mount points. While any namespace still
+/// has it, a new mount would reuse the old instance.
 pub(crate) async fn detach(at: &Path) -> io::Result<()> {
     super::release(at).await?;
     let _ = fs::remove_dir(at);
+    let _ = fs::remove_dir(super::encrypted::root_of(at));
     Ok(())
 }
 

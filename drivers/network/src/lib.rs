@@ -131,6 +131,7 @@ pub use names::{is_interface, namespace as router_namespace, tap};
 pub use networks::Networks;
 pub use ovs::{Ovs, OvsOptions};
 pub use probes::{Blocked, PROBE_INTERVAL, ProbeRound, Probed};
+pub use seen::only_address;
 pub use transport::TunnelStatus;
 
 /// The driver's configuration.

@@ -173,6 +173,26 @@ pub(crate) fn interfaces(rows: &[LinkRow]) -> BTreeSet<InterfaceAddress> {
     addresses.filter_map(interface).collect()
 }
 
+/// The server's IPv4 address, if it has only one.
+pub fn only_address() -> Option<IpAddr> {
+    only_address_in(&links().ok()?)
+}
+
+/// Returns `None` if a second interface is up: it may be about to get an address and a default route by DHCP.
+fn only_address_in(rows: &[LinkRow]) -> Option<IpAddr> {
+    let is_for_guests =
+        |row: &LinkRow| ["scp", "virbr", names::PORT_PREFIX].iter().any(|it| row.name().starts_with(it));
+    let own = rows.iter().filter(|row| row.has_flag("UP") && !row.is_internal() && !is_for_guests(row));
+    let up: Vec<&LinkRow> = own.filter(|row| row.master.is_none()).collect();
+    let [link] = up[..] else { return None };
+    let mut addresses = link
+        .addr_info
+        .iter()
+        .filter_map(|it| it.local)
+        .filter(|it| matches!(it, IpAddr::V4(it) if !it.is_link_local()));
+    addresses.next().filter(|_| addresses.next().is_none())
+}
+
 /// Every interface, with the bytes that it received and sent.
 pub(crate) fn devices() -> Result<BTreeMap<String, (u64, u64)>, NetworkError> {
     let path = Path::new("/proc/thread-self/net/dev");
@@ -400,4 +420,26 @@ pub(crate) fn neighbour_macs(hosts: &BTreeSet<IpAddr>) -> Result<Vec<String>, Ne
 fn forwarding(rows: &[ForwardingRow]) -> Entries {
     let ours = rows.iter().filter(|row| row.is_static() && row.dst.is_none());
     ours.map(|row| (format!("{} dev {} master", row.mac, row.ifname), "static".into())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_server_without_a_gateway_takes_its_address_only_if_there_is_no_choice() {
+        let link = |name: &str, flag: &str, addresses: &[&str]| -> LinkRow {
+            let addresses: Vec<_> = addresses.iter().map(|it| json!({ "local": it })).collect();
+            serde_json::from_value(json!({ "ifname": name, "flags": [flag], "addr_info": addresses }))
+                .unwrap()
+        };
+        let beside = |other| only_address_in(&[link("eth0", "UP", &["10.1.0.2", "fe80::1"]), other]);
+        assert_eq!(beside(link("virbr0", "UP", &["192.168.122.1"])), Some(IpAddr::from([10, 1, 0, 2])));
+        assert!(beside(link("eth1", "BROADCAST", &[])).is_some());
+        assert_eq!(beside(link("eth1", "UP", &[])), None);
+        assert_eq!(only_address_in(&[link("eth0", "UP", &["10.1.0.2", "10.1.0.3"])]), None);
+        assert_eq!(only_address_in(&[link("eth0", "UP", &["169.254.7.7"])]), None);
+    }
 }

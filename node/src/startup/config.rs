@@ -250,11 +250,14 @@ pub fn default_zone() -> Name {
 const TOWARDS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// Returns the source address of the default route: IPv4, or IPv6 if there is no IPv4 route.
+/// Returns the source address of the default route: IPv4, or IPv6 if there is no IPv4 route. Without either,
+/// returns the server's only address. After an error systemd restarts `scpd`, because a DHCP lease can be late.
 fn default_address() -> Result<IpAddr> {
     let found = TOWARDS.into_iter().find_map(|to| address_towards(to).ok());
-    found
-        .context("this server has no default route to derive its address from; name it with --listen ADDRESS")
+    found.or_else(scp_network::only_address).context(
+        "cannot choose this server's address: it has no default route, and not exactly one interface with one IPv4 address. \
+         Add --listen ADDRESS to SCPD_FLAGS in /etc/default/scpd. To list the addresses: ip -brief address",
+    )
 }
 
 /// The source address that this server would use to reach `to`. Connecting a UDP socket sends nothing.

@@ -222,6 +222,7 @@ fn every_kind_of_failure_has_its_exit_code_and_its_remedy() {
     assert!(error["error"]["why"][0].as_str().unwrap().starts_with("127.0.0.1:1: "), "{error}");
     city.cluster.set_quorum(false);
     place.run("vm stop web --timeout 1").failed(6);
+    assert!(place.over_socket("mail queue").ok().out.contains("Queued mails: 0"));
     let told = place.run("vm list --stale").ok();
     assert!(told.err.ends_with("This is one node's state as of 7 s ago.\n"), "{told:#?}");
     let told = place.run("status").ok();

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use scp_client::v1::{AppSettingsChange, OutboundProxyChange, OutboundTest};
+use scp_client::v1::{AppSettingsChange, Consistency, OutboundProxyChange, OutboundTest};
 
 use super::resource::certificate::PEM_BYTES_MAX;
 use crate::{
@@ -142,7 +142,8 @@ async fn test(url: Option<String>, app: &App) -> Result<()> {
 
 pub async fn mail(command: &Mail, app: &App) -> Result<()> {
     let queue = match command {
-        Mail::Queue => app.slow_client().await?.mail_queue().await?,
+        // Each server reports its own queue, which needs no quorum.
+        Mail::Queue => app.slow_client().await?.with_consistency(Consistency::Stale).mail_queue().await?,
     };
     app.out.data(&queue, |queue| {
         let rows = queue.mails.iter().cloned().map(|it| {

@@ -119,4 +119,6 @@ pub enum Refusal {
     Throttled,
     /// The directory or `scpd` did not answer.
     Unavailable,
+    /// The password is correct, but has expired or was reset.
+    PasswordMustChange,
 }

@@ -28,6 +28,23 @@ const ATTRIBUTES: &[&str] = &[
     "userAccountControl", "accountExpires", "pwdAccountLockedTime", "nsAccountLock", "shadowExpire",
 ];
 
+/// A directory's verdict on a password.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Password {
+    Accepted,
+    Refused,
+    MustChange,
+}
+
+impl Password {
+    /// Reads the message of a refused bind. Only for a correct password does Active Directory report that it has
+    /// expired (532) or was reset (773).
+    fn of_refusal(message: &str) -> Self {
+        let must_change = message.split(", ").any(|it| matches!(it, "data 532" | "data 773"));
+        if must_change { Self::MustChange } else { Self::Refused }
+    }
+}
+
 pub(crate) struct Entry(SearchEntry);
 
 impl Entry {
@@ -137,10 +154,14 @@ impl Connection {
             mapped: settings.roles.iter().map(|it| it.0.clone()).collect(),
         };
         let account = &settings.account;
-        if !this.bind(account, &settings.secret.0).await? {
-            return Err(format!(
-                "{url} refuses the service account {account}. Check its password, and give its DN or NAME@DOMAIN"
-            ));
+        match this.bind(account, &settings.secret.0).await? {
+            Password::Accepted => {}
+            Password::MustChange => return Err(format!("{account}: {}", super::PASSWORD_MUST_CHANGE)),
+            Password::Refused => {
+                return Err(format!(
+                    "{url} refuses the service account {account}. Check its password, and give its DN or NAME@DOMAIN"
+                ));
+            }
         }
         steps.push(format!("logged in as {account}"));
         let wanted = &["supportedCapabilities", "defaultNamingContext", "namingContexts"];
@@ -172,19 +193,20 @@ impl Connection {
         Ok(())
     }
 
-    async fn bind(&mut self, dn: &str, password: &str) -> Result<bool, String> {
+    async fn bind(&mut self, dn: &str, password: &str) -> Result<Password, String> {
         // Refuse an empty password, because servers treat it as an anonymous bind and report success.
         if password.is_empty() || password.contains('\0') {
-            return Ok(false);
+            return Ok(Password::Refused);
         }
         match self.ldap.with_timeout(TIMEOUT).simple_bind(dn, password).await {
-            Ok(result) if result.rc == 0 || REFUSED.contains(&result.rc) => Ok(result.rc == 0),
+            Ok(result) if result.rc == 0 => Ok(Password::Accepted),
+            Ok(result) if REFUSED.contains(&result.rc) => Ok(Password::of_refusal(&result.text)),
             Ok(result) => Err(format!("the bind failed: {result}")),
             Err(error) => Err(format!("the bind failed: {error}")),
         }
     }
 
-    pub(crate) async fn accepts_password(mut self, entry: &Entry, password: &str) -> Result<bool, String> {
+    pub(crate) async fn check_password(mut self, entry: &Entry, password: &str) -> Result<Password, String> {
         self.bind(entry.dn(), password).await
     }
 
@@ -358,5 +380,13 @@ mod tests {
             let entry = Entry(SearchEntry { dn: String::new(), attrs, bin_attrs: Default::default() });
             assert_eq!(entry.is_disabled(Timestamp(1_790_000_000_000)), has_left, "{name} {value}");
         }
+    }
+
+    #[test]
+    fn a_password_that_must_be_changed_is_not_called_wrong() {
+        use Password::{MustChange, Refused};
+        let verdict =
+            |code| Password::of_refusal(&format!("comment: AcceptSecurityContext error, data {code}, v1db1"));
+        assert_eq!(["532", "773", "52e", "775"].map(verdict), [MustChange, MustChange, Refused, Refused]);
     }
 }

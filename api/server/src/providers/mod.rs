@@ -29,7 +29,7 @@ use scp_model::{
 use scp_state::State;
 use tokio::{sync::Semaphore, time::timeout};
 
-use self::ldap::{Connection, Entry};
+use self::ldap::{Connection, Entry, Password};
 use crate::{
     Code, Server,
     frame::overloaded,
@@ -44,6 +44,8 @@ use crate::{
 const LOGINS_MAX: usize = 64;
 /// Timeout of a login, which is below the time limits of the API and the router.
 const LOGIN_WITHIN: Duration = Duration::from_secs(18);
+pub(crate) const PASSWORD_MUST_CHANGE: &str =
+    "the password has expired or was reset, and must first be changed in Windows";
 
 pub(crate) struct Limits {
     logins: Semaphore,
@@ -209,9 +211,14 @@ async fn bind(
     // Throttle by account, not by typed name or address, because that is how the directory counts failures.
     let (binds, anywhere) = (&server.shared.providers.binds, IpAddr::from(Ipv4Addr::UNSPECIFIED));
     binds.attempt(&account.subject, anywhere).map_err(|wait| too_many("failed logins as this user", wait))?;
-    if !connection.accepts_password(entry, password).await.map_err(|it| provider.unavailable(&it))? {
+    let verdict = connection.check_password(entry, password).await.map_err(|it| provider.unavailable(&it))?;
+    if verdict == Password::Refused {
         return Err(login_failed());
     }
     binds.succeeded(&account.subject, anywhere);
-    Ok(account)
+    if verdict == Password::Accepted {
+        Ok(account)
+    } else {
+        Err(Problem::new(Code::Forbidden, PASSWORD_MUST_CHANGE))
+    }
 }

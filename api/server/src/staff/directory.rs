@@ -62,6 +62,7 @@ fn refusal(problem: Problem) -> Refusal {
     match problem.code.as_str() {
         code if code == Code::LoginFailed.text() || code == Code::NotFound.text() => Refusal::Denied,
         code if code == Code::TooManyLogins.text() => Refusal::Throttled,
+        _ if problem.detail == providers::PASSWORD_MUST_CHANGE => Refusal::PasswordMustChange,
         _ => Refusal::Unavailable,
     }
 }

@@ -55,6 +55,10 @@ fn describe(notice: Notice) -> (StatusCode, String) {
             StatusCode::FORBIDDEN,
             "The user name or the password is wrong, or the account is disabled.".to_owned(),
         ),
+        Notice::Refused(Refusal::PasswordMustChange) => (
+            StatusCode::FORBIDDEN,
+            "Your password has expired or was reset. Change it in Windows, then log in again.".to_owned(),
+        ),
         Notice::Refused(Refusal::Throttled) => {
             (StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please try again later.".to_owned())
         }

@@ -217,6 +217,33 @@ async fn a_share_is_reported_at_four_fifths_of_its_bytes_or_inodes() {
 }
 
 #[tokio::test]
+async fn an_export_names_no_server_whose_target_is_not_running() {
+    let (city, [node, ..]) = three().await;
+    let city = city.rise();
+    crate::disks::allow_exports(&city);
+    let external = json!({ "name": "public", "range": "192.0.2.8/29" });
+    city.post("admin", "/v1/external-networks", external).await.ok();
+    let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 256 })).await;
+    create(
+        &city,
+        "/v1/iscsi-exports",
+        json!({ "name": "lent", "volume": "archive", "allow": ["198.51.100.7/32"] }),
+    )
+    .await;
+    let head = Some(Placement { node, epoch: Epoch(1), since: city.cluster.snapshot().time });
+    let status = VolumeStatus { head, server: Some(node), ..VolumeStatus::default() };
+    city.cluster.state.lock().expect("no panic").storage.volumes.insert(id, status);
+    let is_served = async || {
+        let one = city.get("admin", "/v1/iscsi-exports/lent").await.ok();
+        let all = city.get("admin", "/v1/iscsi-exports").await.ok();
+        [one["served_by"].is_object(), all["items"][0]["served_by"].is_object()]
+    };
+    assert_eq!(is_served().await, [true; 2]);
+    set_probes(&city, |_| Some(Outcome::Failed("its iSCSI target is not running".into())));
+    assert_eq!(is_served().await, [false; 2]);
+}
+
+#[tokio::test]
 async fn a_guest_that_waits_for_a_full_disk_is_not_just_running() {
     let city = FakeCity::new().await;
     let id = city.vm("web").await;

@@ -1,10 +1,11 @@
 //! Routes for iSCSI exports of volumes.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, time::Duration};
 
 use axum::extract::Path;
 use scp_cluster::{
     ClusterError,
+    probe::{Outcome, Recency, Target},
     requests::{GetChapPassword, QUICK},
 };
 use scp_model::{
@@ -22,9 +23,29 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     invalid::Invalid,
+    probes::{Probe, Prober},
     v1::{self, NewResource, Problem},
     view::{iscsi_server, node_reference},
 };
+
+/// Time limit for the servers' replies, well below a client's deadline. After it, the view follows the state.
+const PROBED_WITHIN: Duration = Duration::from_secs(2);
+
+fn probe_of(view: &v1::IscsiExport) -> Option<Probe> {
+    Some((view.served_by.as_ref()?.id.parse().ok()?, Target::IscsiTarget(view.volume.id.parse().ok()?)))
+}
+
+/// Clears `served_by` where the target is not running. The state learns that only when the server gives up.
+async fn confirm_servers(call: &Call, views: Vec<&mut v1::IscsiExport>) {
+    let probes: Vec<Probe> = views.iter().filter_map(|view| probe_of(view)).collect();
+    let prober = Prober::new(call.cluster(), &call.state, Recency::Now);
+    let evidence = tokio::time::timeout(PROBED_WITHIN, prober.gather(probes)).await.unwrap_or_default();
+    for view in views {
+        if matches!(probe_of(view).and_then(|probe| evidence.get(&probe)), Some(Outcome::Failed(_))) {
+            view.served_by = None;
+        }
+    }
+}
 
 impl Served for IscsiExport {
     type View = v1::IscsiExport;
@@ -40,6 +61,15 @@ impl Served for IscsiExport {
             allow: self.allow.iter().map(ToString::to_string).collect(),
             served_by: iscsi_server(state, self).map(|node| node_reference(state, node)),
         }
+    }
+
+    async fn complete(call: &Call, _: &Resource, view: &mut Self::View) {
+        confirm_servers(call, vec![view]).await;
+    }
+
+    async fn complete_page(call: &Call, page: &mut [v1::Resource<Self::View>]) {
+        let views = page.iter_mut().map(|it| &mut it.spec).collect();
+        confirm_servers(call, views).await;
     }
 
     fn changed(&self, _: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {

@@ -10,6 +10,7 @@ pub(crate) mod database;
 mod egress;
 mod explain;
 mod external;
+mod find;
 mod group_rules;
 mod iscsi;
 mod load_balancer;
@@ -23,8 +24,6 @@ mod steps;
 pub(super) mod trace;
 pub(crate) mod treaty;
 mod volume;
-
-use std::{net::Ipv4Addr, str::FromStr};
 
 use axum::{
     Router,
@@ -61,7 +60,6 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     labels::{self, Labelled},
     page::{ByProject, Filter, NoPhase},
-    problem::{Code, shown},
     v1::{self, NewResource, Problem, ResourceKind},
     view::{annotations_of, labels_of, project_reference},
 };
@@ -79,6 +77,14 @@ pub trait Served: Of + Clone + Send + Sync {
         _call: &Call,
         _resource: &Resource,
         _view: &mut Self::View,
+    ) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Like [`Self::complete`], for a page of a list.
+    fn complete_page(
+        _call: &Call,
+        _page: &mut [v1::Resource<Self::View>],
     ) -> impl Future<Output = ()> + Send {
         async {}
     }
@@ -307,8 +313,17 @@ fn shown_as<T: Served>(state: &State, resource: &Resource) -> Option<v1::Resourc
 }
 
 async fn list<T: Served>(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    let mut page = page_of::<T>(&call, &query)?;
+    T::complete_page(&call, &mut page.items).await;
+    call.ok(&page)
+}
+
+fn page_of<T: Served>(
+    call: &Call,
+    query: &v1::ListQuery,
+) -> Result<v1::List<v1::Resource<T::View>>, Problem> {
     let by_project = if T::KIND.about().is_of_city { ByProject::No } else { ByProject::Yes };
-    let filter: Filter<ResourceId, NoPhase> = Filter::new(&call, &query, by_project)?;
+    let filter: Filter<ResourceId, NoPhase> = Filter::new(call, query, by_project)?;
     let (read, _) = actions(T::KIND);
     let keep = |it: &&Resource| {
         filter.keeps(Subject::Resource(it.key()), &it.name, it.project)
@@ -316,7 +331,7 @@ async fn list<T: Served>(call: Call, Params(query): Params<v1::ListQuery>) -> An
     };
     let kept = call.state.resources_of(T::KIND).filter(keep);
     let state = call.state.at(call.cluster().now());
-    call.ok(&filter.page_over(kept.map(|it| (it.id, it)), |it| shown_as::<T>(&state, it)))
+    Ok(filter.page_over(kept.map(|it| (it.id, it)), |it| shown_as::<T>(&state, it)))
 }
 
 async fn show<T: Served>(
@@ -432,54 +447,6 @@ async fn delete<T: Served>(
     call.commit(super::trash::deletion(&call.state, &query, Command::DeleteResource(DeleteResource { key })))
         .await?;
     call.no_content()
-}
-
-impl Call {
-    /// Finds a resource among those that the caller may see.
-    pub fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
-        let (read, _) = actions(kind);
-        // Ignore the project for city-wide kinds, because clients send their context's project with every
-        // name.
-        let project = project.filter(|_| !kind.about().is_of_city);
-        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
-        let visible = |it: &&Resource| {
-            !it.is_trashed()
-                && self.allowed(read, scope(it.project))
-                && within.is_none_or(|project| it.project == Some(project))
-        };
-        let by_id = ResourceId::from_str(text)
-            .ok()
-            .and_then(|id| self.state.resources.get(&ResourceKey { kind, id }));
-        if let Some(found) = by_id.map(|found| &**found).filter(visible) {
-            return Ok(found);
-        }
-        let owners: Vec<Option<ProjectId>> = match (kind.about().is_of_city, within) {
-            (true, _) => vec![None],
-            (false, Some(project)) => vec![Some(project)],
-            (false, None) => self.projects(read).into_iter().map(Some).collect(),
-        };
-        let named = owners.iter().filter_map(|owner| self.state.find_resource(kind, *owner, text));
-        let mut found: Vec<&Resource> = named.filter(visible).collect();
-        if found.is_empty() && kind == Kind::FloatingIp {
-            found.extend(floating_at(&self.state, text).map(|(it, _)| it).filter(visible));
-        }
-        match found[..] {
-            [] => Err(Problem::not_found(kind.word(), text)),
-            [found] => Ok(found),
-            [_, _, ..] => {
-                let word = kind.word().replace('_', " ");
-                let what = format!("{} projects have a {word} {}", found.len(), shown(text));
-                Err(Problem::new(Code::Ambiguous, what)
-                    .remedy("Name the project (scpctl --project PROJECT), or give the id."))
-            }
-        }
-    }
-}
-
-/// Finds a floating IP by its address, which is how people remember it.
-fn floating_at<'a>(state: &'a State, text: &str) -> Option<(&'a Resource, &'a FloatingIp)> {
-    let address: Ipv4Addr = text.parse().ok()?;
-    state.each::<FloatingIp>().find(|(_, floating)| floating.address == Some(address))
 }
 
 /// A resource by its present name.

@@ -17,7 +17,7 @@ use scp_state::{
     resources::trace::{End, NoWay, Trace},
 };
 
-use super::{Look, floating_at, port::rule_shown, reference, vm_reference};
+use super::{Look, find::floating_at, port::rule_shown, reference, vm_reference};
 use crate::{
     authorize::{Action, Scope},
     body::Params,

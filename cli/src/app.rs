@@ -51,7 +51,7 @@ pub struct App {
     pub global: Global,
     pub out: Out,
     /// Another city, which is queried through this one.
-    city: Option<String>,
+    pub city: Option<String>,
     client: OnceCell<Client>,
     /// Seconds that slow work has added to the default of `--timeout`.
     extra_wait_s: AtomicU64,

@@ -18,7 +18,7 @@ mod shown;
 mod tasks;
 mod transfer;
 
-use std::process::Stdio;
+use std::{process::Stdio, time::Duration};
 
 use scp_client::v1::{self, Resource, ResourceKind};
 pub use scp_workflow::wait::rollout;
@@ -30,7 +30,7 @@ use crate::{
     app::App,
     commands::explain,
     error::{CliError, Result},
-    output::clean,
+    output::{Format, clean},
 };
 
 /// An application. [`App`] is this program's own context.
@@ -118,6 +118,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Push(args) => push::run(args, app).await,
         Command::Analyse(args) => analyse::run(args, app),
+        Command::Any(Verb::Show { name }) if matches!(app.out.format, Format::Table) => {
+            show_probed(name, app).await
+        }
         Command::Any(verb) => run_verb::<v1::App>(verb, app).await,
         Command::Logs { args, source, service: None } => {
             logs::run(v1::App::PATH, args, source.clone(), app).await
@@ -148,6 +151,25 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn find(name: &str, app: &App) -> Result<Application> {
     Ok(app.client().await?.get_resource(name, app.within(name).as_deref()).await?)
+}
+
+/// Shows an application, and sends it a request: its instances' own health checks take a while to notice a hang.
+async fn show_probed(name: &str, app: &App) -> Result<()> {
+    const PROBED_WITHIN: Duration = Duration::from_secs(5);
+    let (mut found, client) = (find(name, app).await?, app.client().await?);
+    if found.spec.phase == v1::AppPhase::Running && app.city.is_none() {
+        let failure = match tokio::time::timeout(PROBED_WITHIN, client.probe(v1::App::PATH, &found.id)).await
+        {
+            Ok(Ok(probed)) => probed
+                .filter(|it| it.state <= v1::ServiceState::Unchecked && !it.needs_upgrade)
+                .map(|it| it.reason),
+            // An error of the API shows nothing about the application.
+            Ok(Err(_)) => None,
+            Err(_) => Some(format!("no response within {} s", PROBED_WITHIN.as_secs())),
+        };
+        found.spec.warnings.extend(failure.map(|why| format!("a test request has just failed: {why}")));
+    }
+    app.out.data(&found, super::show)
 }
 
 async fn open(name: &str, app: &App) -> Result<()> {

@@ -14,7 +14,7 @@ use std::{
 
 use axum::{
     Json, Router,
-    http::{StatusCode, Uri, header},
+    http::{StatusCode, header},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -385,24 +385,22 @@ fn failing_database(message: &str) -> Value {
 }
 
 #[test]
-fn a_refused_restore_deletes_its_new_database_and_a_slow_one_does_not() {
-    let refused = "the restore is refused: a gap. Delete this database, and restore the nearest moment";
-    for (message, timeout, code) in [(refused, 60, 1), ("waiting for the log", 3, 7)] {
-        let (place, calls) = (TestHome::new(), Arc::new(Mutex::new(Vec::<String>::new())));
-        let (created, deleted) = (calls.clone(), calls.clone());
-        let create = post(async move |Json(order): Json<Value>| {
-            created.lock().unwrap().push(order["id"].as_str().unwrap().to_owned());
-            Json(failing_database(message))
-        });
-        let one = get(async move || Json(failing_database(message))).delete(async move |uri: Uri| {
-            deleted.lock().unwrap().push(uri.to_string());
-            StatusCode::NO_CONTENT
-        });
-        serve(&place.socket(), Router::new().route("/v1/databases", create).route("/v1/databases/{id}", one));
-        let told = place.over_socket(&format!("db restore shop --wait --timeout {timeout}")).failed(code);
-        let calls = calls.lock().unwrap();
-        let purge = format!("/v1/databases/{}?purge=true", calls[0]);
-        assert_eq!(calls.get(1), (message == refused).then_some(&purge));
-        assert_eq!(told.err.contains("the new database was deleted"), message == refused, "{told:#?}");
+fn a_refused_restore_reports_its_operation_or_in_an_older_city_what_to_delete() {
+    let failed = json!({
+        "id": "d1", "kind": "db_restore", "name": "shop", "started_by": "root", "phase": "failed",
+        "runner": { "id": "a1", "name": "n1" }, "attempts": 1, "may_cancel": false, "created": [],
+        "report": { "notes": ["Created database shop."] }, "started_at": "2026-11-24T03:00:00.000Z",
+        "error": scp_client::v1::Problem::new(scp_client::problem::Code::Failed, "a gap"),
+    });
+    let current = Router::new().route("/v1/operations/{id}", get(move || std::future::ready(Json(failed))));
+    for (router, expected) in [(current, "is deleted again"), (Router::new(), "scpctl db delete shop")] {
+        let (place, database) =
+            (TestHome::new(), async || Json(failing_database("the restore is refused: a gap")));
+        serve(
+            &place.socket(),
+            router.route("/v1/databases", post(database)).route("/v1/databases/{id}", get(database)),
+        );
+        let told = place.over_socket("db restore shop --wait --timeout 60").failed(1);
+        assert!(told.err.contains("a gap") && told.err.contains(expected), "{told:#?}");
     }
 }

@@ -350,7 +350,7 @@ pub struct DatabaseStatus {
     pub update_to: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
     pub upgrade: Option<Box<Upgrade>>,
-    /// The database is starting from [fetched] files, and admits no clients yet.
+    /// An operation is restoring the database, which admits no clients yet.
     #[serde(default, with = "Since::<4>")]
     pub is_restoring: bool,
 }

@@ -25,6 +25,8 @@ use crate::{
 pub const ATTEMPTS_MAX: u32 = 10;
 /// The [kind](Workflow::kind) of a restore from a backup target.
 pub const RESTORE_KIND: &str = "backup_restore";
+/// The kind of a restore from another database's backups. The operation has the id of the new database.
+pub const DATABASE_RESTORE_KIND: &str = "db_restore";
 /// The kind of a project's import.
 pub const IMPORT_KIND: &str = "project_import";
 /// The kind of a test restore. It is undone even if it succeeds.
@@ -183,6 +185,10 @@ impl Work {
     /// Whether this work restores all lost objects of the city.
     pub fn is_recovery(&self) -> bool {
         matches!(self, Self::Workflow(it) if it.kind == crate::backup_target::RECOVERY_KIND)
+    }
+
+    pub fn is_database_restore(&self) -> bool {
+        matches!(self, Self::Workflow(it) if it.kind == DATABASE_RESTORE_KIND)
     }
 
     pub fn is_project_import(&self) -> bool {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use scp_model::{
-    NodeId, OperationId, ProjectId,
+    NodeId, OperationId, ProjectId, ResourceId,
     image::Visibility,
     node::Node,
     operation::{Operation, OperationPhase, Work, Workflow},
@@ -36,6 +36,18 @@ impl OperationTables {
     /// A running operation that conflicts with this work, if any.
     pub fn rival_of(&self, work: &Work) -> Option<&Arc<Operation>> {
         self.running.values().find(|it| it.work.conflicts_with(work))
+    }
+
+    /// The running operation that creates this database from the backups of another one.
+    pub fn database_restore(&self, database: ResourceId) -> Option<&Arc<Operation>> {
+        self.running.get(&OperationId(database.0)).filter(|it| it.work.is_database_restore())
+    }
+
+    /// Makes a database's restore irreversible, because the database now admits clients.
+    pub(crate) fn publish_database_restore(&mut self, database: ResourceId) {
+        if let Some(operation) = self.database_restore(database).cloned() {
+            self.store(Operation { is_published: true, ..Operation::clone(&operation) });
+        }
     }
 
     /// Stores a record in the table of its phase. Returns whether its id is new.

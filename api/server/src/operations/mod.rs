@@ -20,6 +20,7 @@ mod copy_image;
 pub(crate) mod files;
 mod host;
 pub(crate) mod job;
+pub(crate) mod point_in_time;
 mod project;
 mod restart;
 pub mod restore;
@@ -148,11 +149,24 @@ pub(crate) async fn join(
     id: OperationId,
     prefer: Prefer,
 ) -> Result<Option<Response>, Problem> {
+    join_until(call, id, prefer, None).await
+}
+
+/// As [`join`], but also returns `None` as soon as the operation has created `awaited`.
+async fn join_until(
+    call: &mut Call,
+    id: OperationId,
+    prefer: Prefer,
+    awaited: Option<Subject>,
+) -> Result<Option<Response>, Problem> {
     let mut unblocked_at = Instant::now();
     loop {
         let operation = call.made(call.state.operations.get(id))?;
         if operation.phase != OperationPhase::Running {
             return view::operation::error(call, operation).map_or(Ok(None), Err);
+        }
+        if awaited.is_some_and(|it| operation.created.contains(&it)) {
+            return Ok(None);
         }
         if prefer == Prefer::RespondAsync {
             let mut response =

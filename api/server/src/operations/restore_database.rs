@@ -12,7 +12,7 @@ use scp_model::{
     command::{DatabaseStep, StepDatabase},
     database::{
         Database, MemberPhase,
-        fetched::{DatabaseDescription, FetchedFiles, RESTORE_REFUSED},
+        fetched::{DatabaseDescription, FetchedFiles, RESTORE_AWAITS_LOG, RESTORE_REFUSED, RESTORE_REMEDY},
     },
     operation::OperationUpdate,
     resource::Resource,
@@ -87,7 +87,7 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         let ((resource, spec), status) =
             known.ok_or_else(|| Problem::not_found("database", &id.to_string()))?;
         if status.is_lost() || resource.is_trashed() {
-            return Err(not_started(resource, "it was deleted, or its restore was abandoned"));
+            return Err(not_started(run, resource, "it was deleted, or its restore was abandoned"));
         }
         if !status.is_restoring {
             return Ok(());
@@ -96,7 +96,8 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         let (primary, view) =
             (primary.and_then(|node| status.members.get(&node)), spec.view(state, resource));
         let is_building = view.awaited_runtime.is_some() && view.build_failure.is_none();
-        if is_building || primary.is_some_and(|it| it.phase == MemberPhase::Starting) {
+        let has_awaited_log = primary.is_some_and(|it| it.message.as_deref() == Some(RESTORE_AWAITS_LOG));
+        if is_building || has_awaited_log || primary.is_some_and(|it| it.phase == MemberPhase::Starting) {
             active_at = Instant::now();
         }
         let why = primary.and_then(|it| it.message.clone()).or(view.build_failure).or(view.obstacle);
@@ -110,16 +111,24 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
             .remedy("Check the servers, and repeat the restore: scpctl node list"));
         }
         if why.starts_with(RESTORE_REFUSED) || active_at.elapsed() > IDLE_MAX {
-            return Err(not_started(resource, why));
+            return Err(not_started(run, resource, why));
         }
         if started_at.elapsed() > WITHIN_MIN + Duration::from_secs(spec.resources.disk_mib) {
-            return Err(not_started(resource, "the recovery of its engine does not end"));
+            return Err(not_started(run, resource, "the recovery of its engine does not end"));
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-fn not_started(database: &Resource, why: &str) -> Problem {
+fn not_started(run: &Run, database: &Resource, why: &str) -> Problem {
+    let (why, remedy) =
+        why.split_once(RESTORE_REMEDY).unwrap_or((why, "Remove the cause, and repeat the restore."));
+    if run.record().is_some_and(|it| it.work.is_database_restore()) {
+        return Problem::new(Code::Failed, format!("database {} was not restored", database.name))
+            .reason(why)
+            .remedy(remedy);
+    }
+    // The member's remedy refers to the source database, and fetched files have none.
     Problem::new(Code::Failed, format!("database {} did not start from its backup", database.name))
         .reason(why)
         .remedy("Remove the cause and repeat the restore, or choose another backup: scpctl backup list")

@@ -125,6 +125,9 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     if work.kind == scp_model::operation::UPGRADE_KIND {
         return Ok(super::city_upgrade::steps(run, work).boxed().await?);
     }
+    if work.kind == scp_model::operation::DATABASE_RESTORE_KIND {
+        return super::point_in_time::steps(run, work).boxed().await;
+    }
     if work.kind == "db_upgrade" {
         return super::upgrade::steps(run, work).await;
     }

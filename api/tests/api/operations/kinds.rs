@@ -48,7 +48,7 @@ pub const IN_REPLICAS: [Kind; 3] = [
     ("instant volume_snapshot", "volume snapshot result", 1),
     ("instant vm_snapshot", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 17] = [
+pub const WORKFLOWS: [Kind; 18] = [
     ("push", "release", 1),
     ("app_rollback", "release 2", 1),
     ("dump_import", "data in ledger", 1),
@@ -56,6 +56,7 @@ pub const WORKFLOWS: [Kind; 17] = [
     ("vm_import", "VM result", 1),
     ("node_restart", "reboot", 1),
     ("city_upgrade", "new packages", 1),
+    ("db_restore", "user result of result", 1),
     ("db_upgrade", "upgrade to 11.8", 1),
     ("project_import", "data in result", 2),
     ("project_export", "archive", 1),
@@ -160,6 +161,13 @@ pub fn login() -> Value {
     json!({ "name": "ledger", "password": DATABASE_PASSWORD })
 }
 
+pub fn database_restore() -> Value {
+    json!({
+        "name": "result", "engine": "mysql", "members": 1, "from": "ledger", "password": DATABASE_PASSWORD,
+        "labels": { "purpose": "audit" },
+    })
+}
+
 /// A push with a new database, its dump and a new share.
 async fn push(city: &FakeCity) -> Value {
     let (package, dump) = (package(city, "member").await, upload(city, ROW).await);
@@ -247,6 +255,7 @@ impl Request {
                 city.add_node("second");
                 to("/v1/upgrade", json!({}))
             }
+            "db_restore" => to("/v1/databases", database_restore()),
             "db_upgrade" => to("/v1/databases/ledger/upgrade", json!({ "to": "11.8" })),
             "project_import" => workflow(project_import(city).await),
             "project_export" => workflow(json!({ "name": "ledger", "database": "ledger", "user": "export" })),
@@ -306,6 +315,9 @@ impl Request {
     pub async fn start(&self, city: &FakeCity) {
         if self.kind == "vault_restore" {
             super::backups::start_vault_restore(&city.cluster, "endless");
+        } else if self.kind == "db_restore" {
+            let reply = timeout(Duration::from_secs(1), self.ask(city).send()).await;
+            assert_eq!(reply.ok().map(|it| it.bytes), None, "the response precedes the database");
         } else if self.is_openstack() {
             let client = city.openstack("member").await;
             let reply = timeout(Duration::from_secs(1), client.post(&self.target, self.body.clone())).await;

@@ -6,6 +6,7 @@ mod faults;
 mod footprint;
 mod jobs;
 mod kinds;
+mod point_in_time;
 mod restores;
 mod upgrades;
 

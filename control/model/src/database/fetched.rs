@@ -14,6 +14,10 @@ use crate::{Digest, Name, ResourceId, Resources, Timestamp, keys::WrappedSecret}
 
 /// Prefix of a member's message when a restore has failed and retrying would not help.
 pub const RESTORE_REFUSED: &str = "the restore is refused";
+/// Separates the cause of a refusal from its remedy.
+pub const RESTORE_REMEDY: &str = ". Instead, ";
+/// A member's message while its restore waits for the source's archive. It stays until that restore ends.
+pub const RESTORE_AWAITS_LOG: &str = "waiting for the log of that moment to be archived";
 
 /// Backup files on a node, and the moment to restore from them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -162,7 +162,8 @@ impl Change<'_> {
     /// Registers a new database, which has no members yet.
     pub(super) fn begin_database(&mut self, id: ResourceId) {
         let source = self.state.spec_of::<Database>(id).and_then(|it| it.from.as_ref());
-        let is_restoring = source.is_some_and(|it| self.state.is_fetching(it.of));
+        let is_restoring = source.is_some_and(|it| self.state.is_fetching(it.of))
+            || self.state.operations.database_restore(id).is_some();
         self.state.storage.databases.insert(id, DatabaseStatus { is_restoring, ..DatabaseStatus::default() });
     }
 
@@ -308,6 +309,7 @@ impl Change<'_> {
         if status.is_restoring && phase == MemberPhase::Serving {
             // The new revision tells the primary to admit clients.
             (status.is_restoring, status.revision) = (false, self.index);
+            self.state.operations.publish_database_restore(id);
         }
         if !is_current {
             return self.pass_restart_on(id);

@@ -4,7 +4,11 @@ use std::{fs, io, path::Path};
 
 use scp_model::{
     ResourceId, Timestamp,
-    database::{Restore, fetched::RESTORE_REFUSED as REFUSED, upgrade::Period},
+    database::{
+        Restore,
+        fetched::{RESTORE_AWAITS_LOG, RESTORE_REFUSED as REFUSED},
+        upgrade::Period,
+    },
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::net::UnixStream;
@@ -115,9 +119,7 @@ fn explain(to: Option<Timestamp>, catalog: &Catalog, why: Refusal) -> Result<(St
     let is_recent = to.is_some_and(|to| may_yet_be_archived(to, catalog, now()));
     let (why, nearest) = match why {
         Refusal::NoBackup => return Err("no server that is up has a backup of it"),
-        Refusal::PastEnd { .. } if is_recent => {
-            return Err("waiting for the log of that moment to be archived");
-        }
+        Refusal::PastEnd { .. } if is_recent => return Err(RESTORE_AWAITS_LOG),
         Refusal::PastEnd { last } => (format!("end at {}", text(last)), last),
         Refusal::TooEarly { first } => (format!("start at {}", text(first)), first),
         Refusal::Gap { last, resumes } => {

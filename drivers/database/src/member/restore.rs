@@ -3,7 +3,10 @@
 use std::{io, time::Duration};
 
 use scp_model::{
-    database::{Restore, fetched::RESTORE_REFUSED},
+    database::{
+        Restore,
+        fetched::{RESTORE_AWAITS_LOG, RESTORE_REFUSED, RESTORE_REMEDY},
+    },
     op::EnsureMember,
 };
 
@@ -14,32 +17,29 @@ use crate::{
     secrets::Secrets,
 };
 
-/// Maximum number of attempts at a restore from fetched files. An operation waits for it, and needs a final
-/// outcome.
-const ATTEMPTS: u32 = 4;
-/// Delay between attempts, which together outlast a restart of the server that has the files.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// Delays between the attempts at a restore for an operation, which needs a final outcome. Together they
+/// outlast a restart of the server that has the files.
+const RETRY_AFTER_S: [u64; 4] = [2, 10, 50, 120];
 
 impl Member {
     pub(super) async fn restore(&self, order: &EnsureMember, from: &Restore) -> io::Result<()> {
-        let mut attempt = 1;
+        let mut delays = RETRY_AFTER_S.into_iter();
         loop {
             let error = match self.restore_once(order, from).await {
                 Err(error) if order.is_restoring => error.to_string(),
                 outcome => return outcome,
             };
-            // Strip the usual advice from the error: it refers to the source database, and fetched files have
-            // none.
-            let cause = error.split(". Delete this database").next().unwrap_or_default();
-            if cause.starts_with(RESTORE_REFUSED) {
+            // The operation undoes the restore, so the user has nothing to delete.
+            let cause = error.replace(". Delete this database, and ", RESTORE_REMEDY);
+            if cause.starts_with(RESTORE_REFUSED) || cause == RESTORE_AWAITS_LOG {
                 return Err(io::Error::other(cause));
             }
-            if attempt == ATTEMPTS {
+            // An error with a remedy, such as a disk that is too small, would only recur.
+            let Some(delay_s) = delays.next().filter(|_| !cause.contains(RESTORE_REMEDY)) else {
                 return Err(io::Error::other(format!("{RESTORE_REFUSED}: {cause}")));
-            }
-            tracing::warn!(database = %order.database, attempt, cause, "a restore has failed, and is repeated");
-            tokio::time::sleep(RETRY_AFTER).await;
-            attempt += 1;
+            };
+            tracing::warn!(database = %order.database, %cause, "a restore has failed, and is repeated");
+            tokio::time::sleep(Duration::from_secs(delay_s)).await;
         }
     }
 

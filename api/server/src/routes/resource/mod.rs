@@ -59,6 +59,7 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     labels::{self, Labelled},
+    operations::point_in_time,
     page::{ByProject, Filter, NoPhase},
     v1::{self, NewResource, Problem, ResourceKind},
     view::{annotations_of, labels_of, project_reference},
@@ -384,7 +385,11 @@ async fn create<T: Made>(
     }
     let create = CreateResource { id, name: valid(name), project, spec };
     call.protect_new(query);
-    call.commit(Command::CreateResource(Box::new(create))).await?;
+    if point_in_time::is_needed(&call, &create) {
+        Box::pin(point_in_time::start(&mut call, create)).await?;
+    } else {
+        call.commit(Command::CreateResource(Box::new(create))).await?;
+    }
     let key = ResourceKey { kind: T::KIND, id };
     let made = call.state.resources.get(&key);
     call.created_one(Subject::Resource(key), &shown_as::<T>(&call.state, call.made(made)?))

@@ -6,7 +6,8 @@ use scp_model::database::fetched::RESTORE_REFUSED;
 use super::{create, find, new_password};
 use crate::{
     app::App,
-    error::{CliError, Result},
+    commands::operation,
+    error::{CliError, Exit, Result},
     wait,
 };
 
@@ -62,14 +63,19 @@ pub(super) async fn restore(
         storage_mib,
         ..DatabaseCreate::default()
     };
-    let Err(error) = create(order, false, app).await else { return Ok(()) };
-    // A database whose primary has refused the restore holds no data. If it cannot be deleted, the error
-    // already tells the user to do that.
-    if error.what.starts_with(RESTORE_REFUSED)
-        && let Some((why, next)) = error.what.split_once(". Delete this database, and ")
-        && app.client().await?.delete_for_good("databases", &id).await.is_ok()
-    {
-        return Err(CliError::failed(why).because("the new database was deleted").remedy(next));
+    let outcome = create(order, false, app).await;
+    // The operation has the database's id. A city of release 0.3 has no operation.
+    let Ok(started) = app.client().await?.get_operation(&id).await else { return outcome };
+    match &outcome {
+        Ok(()) if !app.global.wait => {
+            app.out.talk(format!(
+                "If the restore fails, the new database is deleted. Its outcome: scpctl operation wait {id}"
+            ));
+        }
+        Err(error) if error.exit == Exit::NotFound || error.what.starts_with(RESTORE_REFUSED) => {
+            operation::follow_through_outages(started, app).await?;
+        }
+        Ok(()) | Err(_) => {}
     }
-    Err(error)
+    outcome
 }

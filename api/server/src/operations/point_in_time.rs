@@ -1,0 +1,78 @@
+//! Creates a database from the backups of another one, for `POST /v1/databases` with `from`.
+//!
+//! The request returns once the database exists. It admits no clients until its primary serves the restored data, and the commit that
+//! admits them publishes the operation. An undo therefore deletes no client's write.
+
+use std::mem::take;
+
+use scp_model::{
+    Command, Kind, Level, OperationId, Rejection, ResourceKey, Subject,
+    command::CreateResource,
+    database::Database,
+    label::LabelChanges,
+    operation::{DATABASE_RESTORE_KIND, Work, Workflow},
+    resource::Spec,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Prefer, Run, restore_database::await_start, workflow};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    call::Call,
+    v1::Problem,
+};
+
+#[derive(Serialize, Deserialize)]
+struct Parameters {
+    create: CreateResource,
+    labels: LabelChanges,
+    protects: bool,
+}
+
+/// Whether a creation needs this operation. A repeat for a database that exists does not.
+pub(crate) fn is_needed(call: &Call, create: &CreateResource) -> bool {
+    matches!(&create.spec, Spec::Database(it) if it.from.is_some())
+        && call.state.level >= Level::FOURTH
+        && call.fence.is_none()
+        && call.state.spec_of::<Database>(create.id).is_none()
+}
+
+/// Starts the operation, and returns when the call's state has the new database.
+pub(crate) async fn start(call: &mut Call, create: CreateResource) -> Result<(), Problem> {
+    let database = Subject::Resource(ResourceKey { kind: Kind::Database, id: create.id });
+    let (id, subject) = (OperationId(create.id.0), Subject::Project(call.made(create.project)?));
+    if let Some(known) = call.state.operations.get(id).map(|it| &it.work) {
+        if !known.is_database_restore() || known.subject() != subject || *known.name() != create.name {
+            return Err(Rejection::IdTaken { subject: database }.into());
+        }
+    } else {
+        // Leave a missing approval to the runner, whose refused command opens the request for it.
+        let refusal = call.try_out(Command::CreateResource(Box::new(create.clone()))).err();
+        refusal.filter(|it| it.code != Code::ApprovalNeeded.text()).map_or(Ok(()), Err)?;
+        let mut work = workflow::new(call, DATABASE_RESTORE_KIND, subject, create.name.clone());
+        let parameters =
+            Parameters { create, labels: take(&mut call.labels), protects: take(&mut call.protects) };
+        work.parameters = workflow::seal(call.cluster(), work.project, &parameters).await?;
+        super::perform(call, id, Work::Workflow(work), Prefer::RespondAsync).await?;
+    }
+    super::join_until(call, id, Prefer::Wait, Some(database)).await.map(drop)
+}
+
+pub(super) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    run.call.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
+    let Parameters { create, labels, protects } =
+        workflow::open(run.call.cluster(), work.project, &work.parameters)?;
+    let database = create.id;
+    if run.record().is_none_or(|it| it.created.is_empty()) {
+        (run.call.labels, run.call.protects) = (labels, protects);
+        run.commit(Command::CreateResource(Box::new(create))).await?;
+        run.say(format!("Created database {}.", work.name));
+    }
+    match await_start(run, database).await {
+        // A database that has served was restored, even if its user has deleted it since.
+        Err(problem) if run.record().is_none_or(|it| !it.is_published) => Err(problem),
+        Ok(()) | Err(_) => Ok(Value::Null),
+    }
+}

@@ -89,7 +89,7 @@ async fn bounded(
                 "/v1/vms/{vm}/snapshots"
                     | "/v1/packages/{id}/deploy"
                     | "/v1/vm-imports"
-                    | "/v1/projects/{project}/export/snapshots"
+                    | "/v1/projects/{project}/export/downloads"
             )
         || server.shared.translation.is_transfer(method, route);
     let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());

@@ -14,13 +14,15 @@ killed_at_first_disk() {
     PATH=$PWD/dying:$PATH "$@"
 }
 
-# resumed_snapshot VOLUME OFFSET: compares a snapshot's download from an offset with the whole one, and reads it after its deletion.
+# resumed_snapshot VOLUME OFFSET: compares a snapshot's download from an offset with the whole one, and reads it after a cancellation.
 resumed_snapshot() {
-    local id content curl='curl -sS --unix-socket /run/scp/scpd.sock' all=http://localhost/v1/projects/library/export/snapshots
-    id=$($curl $all --json "{\"volumes\":[\"$1\"]}" | python3 -c 'import json, sys; print(json.load(sys.stdin)["id"])') &&
+    local operation id content curl='curl -sS --unix-socket /run/scp/scpd.sock' all=http://localhost/v1/projects/library/export/downloads
+    operation=$($curl $all --json "{\"volumes\":[\"$1\"]}" | python3 -c 'import json, sys; print(json.load(sys.stdin)["id"])') &&
+        soon has_text '"is_ready": *true' $curl -X POST "$all/$operation/renew" >/dev/null &&
+        id=$($curl -X POST "$all/$operation/renew" | python3 -c 'import json, sys; print(json.load(sys.stdin)["snapshots"][0]["id"])') &&
         content="http://localhost/v1/volumes/$1/content?project=library&snapshot=$id" &&
         $curl -f "$content" -o whole.raw && $curl -f "$content&offset=$2" | cmp -i "0:$2" - whole.raw &&
-        rm whole.raw && $curl -f -X DELETE "$all/$id" && $curl "$content"
+        rm whole.raw && scpctl operation cancel "$operation" && $curl "$content"
 }
 
 # hung_at_mariadb_dump COMMAND…: this server's scpd hangs from the start of a dump until the command has ended.

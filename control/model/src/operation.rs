@@ -29,6 +29,10 @@ pub const RESTORE_KIND: &str = "backup_restore";
 pub const DATABASE_RESTORE_KIND: &str = "db_restore";
 /// The kind of a project's import.
 pub const IMPORT_KIND: &str = "project_import";
+/// The kind of one dump in a project's export.
+pub const EXPORT_DUMP_KIND: &str = "project_export";
+/// The kind that owns the snapshots of a project's export while its client downloads them.
+pub const DOWNLOAD_KIND: &str = "export_download";
 /// The kind of a test restore. It is undone even if it succeeds.
 pub const PROOF_KIND: &str = "backup_proof";
 /// The kind of an upgrade of all servers' packages. Each server is a [stage](OperationUpdate::StartStage).
@@ -37,6 +41,10 @@ pub const UPGRADE_KIND: &str = "city_upgrade";
 pub const STAGE: &str = "stage";
 /// The checkpoint that cancels an operation before its next stage.
 pub const CANCEL_REQUESTED: &str = "cancel";
+/// The checkpoint that changes with each [`OperationChange::Renew`].
+pub const RENEWED: &str = "renewed";
+/// The checkpoint that [`OperationChange::Release`] sets.
+pub const RELEASED: &str = "released";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -191,6 +199,14 @@ impl Work {
         matches!(self, Self::Workflow(it) if it.kind == DATABASE_RESTORE_KIND)
     }
 
+    pub fn is_export_dump(&self) -> bool {
+        matches!(self, Self::Workflow(it) if it.kind == EXPORT_DUMP_KIND)
+    }
+
+    pub fn is_download(&self) -> bool {
+        matches!(self, Self::Workflow(it) if it.kind == DOWNLOAD_KIND)
+    }
+
     pub fn is_project_import(&self) -> bool {
         matches!(self, Self::Workflow(it) if it.kind == IMPORT_KIND)
     }
@@ -314,6 +330,10 @@ pub enum OperationChange {
     },
     /// Cancels the operation, unless it is already published. A published stage is finished first.
     Cancel,
+    /// The client of a download renews its lease.
+    Renew,
+    /// The client of a download has all data.
+    Release,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -343,6 +363,8 @@ pub enum OperationUpdate {
     FilesReverted(ResourceId),
     /// The work so far is complete. The operation is no longer published, and this value of [`STAGE`] replaces all checkpoints.
     StartStage(String),
+    /// A download takes over a snapshot of its project that is unclaimed, or belongs to another download.
+    KeepSnapshot(ImageId),
 }
 
 impl Operation {

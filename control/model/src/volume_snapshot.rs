@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, ImageId, NodeId, ResourceId, Timestamp, database::BACKUP_RETENTION_MS};
+use crate::{Epoch, ImageId, NodeId, OperationId, ResourceId, Timestamp, database::BACKUP_RETENTION_MS};
 
 /// Maximum number of snapshots. It bounds a volume's status, and the transfers to a new replica.
 pub const SNAPSHOTS_MAX: usize = 32;
@@ -17,8 +17,6 @@ pub const SNAPSHOTS_MAX: usize = 32;
 pub const RELEASE_SNAPSHOTS_MAX: usize = 3;
 /// A volume keeps the snapshots of this many exports.
 pub const EXPORT_SNAPSHOTS_MAX: usize = 2;
-/// Lifetime of an export's snapshot. Terabytes take days on a slow link.
-const EXPORT_MS_MAX: u64 = 7 * 24 * 3_600_000;
 /// Lifetime of a snapshot that no image has claimed, long enough to outlast the syncs of a share.
 const UNCLAIMED_MS_MAX: u64 = 15 * 60_000;
 
@@ -48,8 +46,8 @@ pub enum SnapshotOwner {
         live: u64,
         next: u64,
     },
-    /// The source of a download in a project's export.
-    Export,
+    /// The source of a download in a project's export. It is removed when this operation ends.
+    Export(OperationId),
 }
 
 impl VolumeSnapshot {
@@ -60,8 +58,7 @@ impl VolumeSnapshot {
     pub fn has_expired(&self, now: Timestamp) -> bool {
         match self.owner {
             SnapshotOwner::Unclaimed => now.since_ms(self.at) >= UNCLAIMED_MS_MAX,
-            SnapshotOwner::Image(_) => false,
-            SnapshotOwner::Export => now.since_ms(self.at) >= EXPORT_MS_MAX,
+            SnapshotOwner::Image(_) | SnapshotOwner::Export(_) => false,
             // The snapshot expires with the database backups, because the application's databases can then no
             // longer be restored to the same moment.
             SnapshotOwner::Release { .. } => now.since_ms(self.at) >= BACKUP_RETENTION_MS,

@@ -7,7 +7,7 @@ use futures::Stream;
 use reqwest::Method;
 
 use super::{Client, FilePart, Result, send::Call};
-use crate::v1::{ExportSignQuery, ExportSnapshot, ExportSnapshotCreate, ProjectExport, SignedText};
+use crate::v1::{ExportDownload, ExportDownloadStart, ExportSignQuery, Operation, ProjectExport, SignedText};
 
 impl Client {
     pub async fn project_export(&self, project: &str) -> Result<ProjectExport> {
@@ -19,17 +19,22 @@ impl Client {
         self.json(Call::new(Method::GET, &["v1", "projects", project, "export", "signed"]).query(query)).await
     }
 
-    pub async fn take_export_snapshot(
+    pub async fn start_export_download(
         &self,
         project: &str,
-        body: &ExportSnapshotCreate,
-    ) -> Result<ExportSnapshot> {
-        self.json(Call::new(Method::POST, &["v1", "projects", project, "export", "snapshots"]).body(body))
+        body: &ExportDownloadStart,
+    ) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "projects", project, "export", "downloads"]).body(body))
             .await
     }
 
-    pub async fn delete_export_snapshot(&self, project: &str, id: &str) -> Result<()> {
-        self.bytes(Call::new(Method::DELETE, &["v1", "projects", project, "export", "snapshots", id]))
+    pub async fn renew_export_download(&self, project: &str, id: &str) -> Result<ExportDownload> {
+        self.json(Call::new(Method::POST, &["v1", "projects", project, "export", "downloads", id, "renew"]))
+            .await
+    }
+
+    pub async fn finish_export_download(&self, project: &str, id: &str) -> Result<()> {
+        self.bytes(Call::new(Method::DELETE, &["v1", "projects", project, "export", "downloads", id]))
             .await
             .map(drop)
     }

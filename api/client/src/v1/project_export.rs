@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Consistency, ProjectRole, Reference, Time};
+use super::{Consistency, Operation, ProjectRole, Reference, Time};
 
 /// The parts of a project that no other route shows to its manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -47,17 +47,28 @@ pub struct ExportStatement {
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ExportSnapshotCreate {
-    /// Ids or names of the volumes.
+pub struct ExportDownloadStart {
+    /// Ids or names of the volumes that need a new snapshot. The disks of one VM share theirs.
     pub volumes: Vec<String>,
+    /// Ids of the snapshots to take over from an interrupted download.
+    #[serde(default)]
+    pub resumes: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ExportDownload {
+    pub operation: Operation,
+    /// Whether all snapshots have been taken.
+    pub is_ready: bool,
+    /// Volumes that were never used or have qcow2 replicas get none.
+    pub snapshots: Vec<ExportSnapshot>,
 }
 
 /// Volumes at one instant, for downloads that resume.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ExportSnapshot {
     pub id: String,
-    /// The ids of the volumes that have the snapshot; empty if none was taken. Volumes that were never used
-    /// or have qcow2 replicas get none.
+    /// The ids of the volumes that have the snapshot.
     pub volumes: Vec<String>,
     pub taken_at: Time,
 }

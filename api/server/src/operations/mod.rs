@@ -17,6 +17,7 @@
 
 pub(crate) mod city_upgrade;
 mod copy_image;
+pub(crate) mod download;
 pub(crate) mod files;
 mod host;
 pub(crate) mod job;

@@ -2,7 +2,7 @@
 
 use scp_model::{
     Name, Subject,
-    operation::{IMPORT_KIND, Workflow},
+    operation::{EXPORT_DUMP_KIND, IMPORT_KIND, Workflow},
 };
 use scp_workflow::{
     dump::DatabaseLogin,
@@ -19,7 +19,7 @@ use crate::{
 pub(super) fn admit_export(call: &Call, dump: &mut ProjectDump) -> Result<Admitted, Problem> {
     let (name, database) = (dump.name.clone(), Some(dump.database.clone()));
     let mut login = DatabaseLogin { name, database, ..Default::default() };
-    let (work, size_mib) = on_database(call, "project_export", &mut login)?;
+    let (work, size_mib) = on_database(call, EXPORT_DUMP_KIND, &mut login)?;
     dump.name = login.name;
     Ok(Admitted { work, output_bytes: size_mib.saturating_mul(1 << 20) })
 }

@@ -119,6 +119,9 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     if work.kind == scp_model::backup_target::RECOVERY_KIND {
         return Box::pin(super::restore::city::steps(run, work)).await;
     }
+    if work.kind == scp_model::operation::DOWNLOAD_KIND {
+        return super::download::steps(run, work).boxed().await;
+    }
     if work.kind == revert::KIND {
         return revert::steps(run, work).boxed().await;
     }

@@ -195,8 +195,9 @@ fn residency() -> OpenApiRouter<Server> {
         .routes(routes!(processing::show_processing))
         .routes(routes!(project_export::show_project_export))
         .routes(routes!(project_export::sign_project_export))
-        .routes(routes!(project_export::take_export_snapshot))
-        .routes(routes!(project_export::delete_export_snapshot))
+        .routes(routes!(project_export::start_export_download))
+        .routes(routes!(project_export::renew_export_download))
+        .routes(routes!(project_export::finish_export_download))
         .routes(routes!(project_export::import_share_files))
         .routes(routes!(residency::show_controller, residency::set_controller))
 }

@@ -1,17 +1,23 @@
 //! Routes for a project's export and import, which use the routes of the resources for everything else.
 
-use axum::extract::{Path, Request};
+use std::collections::BTreeMap;
+
+use axum::{
+    extract::{Path, Request},
+    http::StatusCode,
+};
 use data_encoding::BASE64;
 use scp_client::signed::{self, Said};
 use scp_cluster::Cluster;
 use scp_model::{
-    Actor, Command, Digest, ImageId, Kind, ProjectId, Proposal, Rejection, Report, RequestId, ResourceId,
-    Subject,
+    Actor, Command, Digest, ImageId, Kind, Level, OperationId, ProjectId, Proposal, Rejection, Report,
+    RequestId, ResourceId, Subject,
     command::Access,
     fact::ReportBatch,
+    operation::{DOWNLOAD_KIND, OperationChange},
     tenancy::City,
-    volume::{Contents, Volume},
-    volume_snapshot::{SnapshotOwner, SnapshotReport},
+    volume::Contents,
+    volume_snapshot::SnapshotReport,
 };
 use scp_workflow::project::import::{INCOMPLETE, LABEL};
 use uuid::Uuid;
@@ -21,7 +27,11 @@ use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
-    operations::job,
+    operations::{
+        Prefer,
+        download::{Plan, READY},
+        job, workflow,
+    },
     upload::{content_length, receive},
     v1::{self, Problem},
     view,
@@ -107,63 +117,99 @@ pub(crate) async fn sign_project_export(
     call.ok(&v1::SignedText { text })
 }
 
-/// Take a snapshot of one volume, or of disks of one VM, for `GET /v1/volumes/{name}/content`. It takes no quota, and expires after
-/// seven days. A volume keeps its two newest ones.
-#[utoipa::path(post, path = "/v1/projects/{project}/export/snapshots", tag = "residency",
-    params(("project", description = "id, name or department/name")), request_body = v1::ExportSnapshotCreate,
+/// Start an operation that takes snapshots for `GET /v1/volumes/{name}/content`, and deletes them when it ends. They take no quota.
+/// A volume keeps those of its two newest downloads.
+#[utoipa::path(post, path = "/v1/projects/{project}/export/downloads", tag = "residency",
+    params(("project", description = "id, name or department/name")), request_body = v1::ExportDownloadStart,
     responses(
-        (status = 200, body = v1::ExportSnapshot),
+        (status = 202, body = v1::Operation),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn take_export_snapshot(
-    call: Call,
+pub(crate) async fn start_export_download(
+    mut call: Call,
     Path(project): Path<String>,
-    Body(body): Body<v1::ExportSnapshotCreate>,
+    Body(body): Body<v1::ExportDownloadStart>,
 ) -> Answer {
-    managed(&call, &project)?;
-    let (mut volumes, mut vm) = (Vec::new(), None);
-    for (index, name) in body.volumes.iter().enumerate() {
-        let volume = call.find_resource(Kind::Volume, name, Some(&project))?;
-        let own = call.state.spec_of::<Volume>(volume.id).and_then(|it| it.vm);
-        if index > 0 && (own.is_none() || own != vm || volumes.contains(&volume.id)) {
-            return Err(Problem::invalid_field(
-                "volumes",
-                "are different disks of one VM, or a single volume",
-            ));
+    let (subject, id) = (Subject::Project(managed(&call, &project)?.0), workflow::id(&call));
+    if call.state.operations.get(id).is_none() {
+        let mut plan = Plan::default();
+        for text in &body.resumes {
+            let snapshot: ImageId =
+                text.parse().map_err(|_| Problem::invalid_field("resumes", "is not a UUID"))?;
+            if call.state.storage.volumes.keys().any(|it| call.state.has_export_snapshot(*it, snapshot)) {
+                plan.resumes.push(snapshot);
+            }
         }
-        vm = own;
-        if call.state.storage.volumes.get(&volume.id).is_some_and(|it| it.contents != Contents::Untouched) {
-            call.look(Access::Content, Subject::Resource(volume.key())).await?;
-            volumes.push(volume.id);
+        call.needs_level(Level::FOURTH)?;
+        for name in &body.volumes {
+            let volume = call.find_resource(Kind::Volume, name, Some(&project))?;
+            let status = call.state.storage.volumes.get(&volume.id);
+            if status.is_some_and(|it| it.contents != Contents::Untouched)
+                && !plan.volumes.contains(&volume.id)
+            {
+                call.look(Access::Content, Subject::Resource(volume.key())).await?;
+                plan.volumes.push(volume.id);
+            }
         }
+        let work = workflow::new(&call, DOWNLOAD_KIND, subject, call.find_project(&project)?.name.clone());
+        workflow::perform(&mut call, work, &plan, Prefer::RespondAsync).await?;
     }
-    let taken = match volumes.is_empty() {
-        true => None,
-        false => call.cluster().take_snapshot(vm, &volumes, SnapshotOwner::Export).await?,
-    };
-    call.ok(&taken.map_or_else(v1::ExportSnapshot::default, |it| v1::ExportSnapshot {
-        id: it.id.to_string(),
-        volumes: volumes.iter().map(ToString::to_string).collect(),
-        taken_at: it.at.into(),
-    }))
+    call.answer(
+        StatusCode::ACCEPTED,
+        &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
+    )
 }
 
-/// Delete a snapshot that was taken for an export, if it exists.
-#[utoipa::path(delete, path = "/v1/projects/{project}/export/snapshots/{id}", tag = "residency",
-    params(("project", description = "id, name or department/name"), ("id", description = "id")),
+async fn change_download(
+    call: &mut Call,
+    project: &str,
+    text: &str,
+    change: OperationChange,
+) -> Result<OperationId, Problem> {
+    let project = managed(call, project)?.0;
+    let id: OperationId = text.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
+    let found = call
+        .state
+        .operations
+        .get(id)
+        .filter(|it| it.work.is_download() && it.work.project() == Some(project));
+    let command = found.ok_or_else(|| Problem::not_found("operation", text))?.command(change);
+    call.commit(command).await.map(|()| id)
+}
+
+/// Keep a running download for another hour, and list its snapshots.
+#[utoipa::path(post, path = "/v1/projects/{project}/export/downloads/{id}/renew", tag = "residency",
+    params(("project", description = "id, name or department/name"), ("id", description = "the operation's id")),
+    responses(
+        (status = 200, body = v1::ExportDownload),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn renew_export_download(
+    mut call: Call,
+    Path((project, id)): Path<(String, String)>,
+) -> Answer {
+    let id = change_download(&mut call, &project, &id, OperationChange::Renew).await?;
+    let (operation, mut snapshots) = (call.made(call.state.operations.get(id))?, BTreeMap::new());
+    for (volume, it) in call.state.export_snapshots(id) {
+        let new = v1::ExportSnapshot { id: it.id.to_string(), volumes: Vec::new(), taken_at: it.at.into() };
+        snapshots.entry(it.id).or_insert(new).volumes.push(volume.to_string());
+    }
+    call.ok(&v1::ExportDownload {
+        operation: view::operation::operation(&call, operation),
+        is_ready: operation.checkpoints.contains_key(READY),
+        snapshots: snapshots.into_values().collect(),
+    })
+}
+
+/// Report a download as complete. Its operation then succeeds.
+#[utoipa::path(delete, path = "/v1/projects/{project}/export/downloads/{id}", tag = "residency",
+    params(("project", description = "id, name or department/name"), ("id", description = "the operation's id")),
     responses(
         (status = 204),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn delete_export_snapshot(
-    call: Call,
+pub(crate) async fn finish_export_download(
+    mut call: Call,
     Path((project, id)): Path<(String, String)>,
 ) -> Answer {
-    let (project, cluster) = (managed(&call, &project)?.0, call.cluster());
-    let id: ImageId = id.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
-    let volumes = call.state.resources_of(Kind::Volume);
-    let volumes =
-        volumes.filter(|it| it.project == Some(project) && call.state.has_export_snapshot(it.id, id));
-    let snapshots = volumes.map(|it| (it.id, id)).collect();
-    discard_snapshots(cluster, snapshots).await?;
+    change_download(&mut call, &project, &id, OperationChange::Release).await?;
     call.no_content()
 }
 

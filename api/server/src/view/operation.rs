@@ -62,6 +62,8 @@ pub(super) fn verb(change: &OperationChange) -> &'static str {
         OperationChange::Update { update: OperationUpdate::Fill { .. }, .. } => "restore volume for",
         OperationChange::Claim { .. } | OperationChange::Update { .. } => "run operation on",
         OperationChange::Fail { .. } => "end failed operation on",
+        OperationChange::Renew => "continue download of",
+        OperationChange::Release => "finish download of",
         OperationChange::Cancel => "cancel operation on",
     }
 }

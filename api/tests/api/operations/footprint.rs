@@ -34,6 +34,8 @@ pub fn footprint(cluster: &TestCluster, jobs: &FakeJobs) -> Vec<String> {
     let upgraded =
         cluster.packages().values().filter(|it| matches!(it.phase, Phase::Installed | Phase::Kept)).count();
     lines.extend(repeat_n("new packages".to_owned(), upgraded));
+    let exported = state.operations.all().flat_map(|it| state.export_snapshots(it.id));
+    lines.extend(exported.map(|_| "export snapshot".to_owned()));
     lines.extend(state.operations.running.keys().map(|_| "running operation".to_owned()));
     lines
 }

@@ -11,7 +11,7 @@ use scp_model::{
     database::{Engine, MemberPhase, upgrade::UpgradePhase},
     sandbox::Placement,
     vm_snapshot::SnapshotConsistency,
-    volume::Replica,
+    volume::{Contents, Replica},
     volume_snapshot::SnapshotOwner,
 };
 use scp_state::State;
@@ -31,6 +31,7 @@ use crate::{
 
 pub const ID: Uuid = Uuid::from_u128(0x66);
 pub const DATABASE_PASSWORD: &str = "the password of the ledger";
+pub const DOWNLOADS: &str = "/v1/projects/default/export/downloads";
 const BACKUP: Digest = Digest([1; 32]);
 
 /// A kind, the start of the lines that its result adds to the footprint, and their number.
@@ -43,7 +44,8 @@ pub const COPIES: [Kind; 5] = [
     ("vm_snapshot", "VM snapshot result", 2),
     ("vm_restore", "VM snapshot result", 2),
 ];
-pub const IN_REPLICAS: [Kind; 3] = [
+pub const IN_REPLICAS: [Kind; 4] = [
+    ("instant export_download", "export snapshot", 0),
     ("encrypted volume_restore", "volume snapshot result with UEFI", 1),
     ("instant volume_snapshot", "volume snapshot result", 1),
     ("instant vm_snapshot", "VM snapshot result", 2),
@@ -204,6 +206,17 @@ async fn project_import(city: &FakeCity) -> Value {
     })
 }
 
+/// The download of two volumes, which get snapshots because they were written to.
+fn download(city: &FakeCity) -> Value {
+    let mut state = city.cluster.snapshot();
+    for (id, mut status) in state.storage.volumes.clone() {
+        status.contents = Contents::Equal;
+        state.storage.volumes.insert(id, status);
+    }
+    city.cluster.reset(state);
+    json!({ "volumes": ["data", "endless"] })
+}
+
 /// Two servers, each with a new volume.
 async fn servers(city: &FakeCity) -> Value {
     let image = city.get("member", "/v1/images/debian").await.ok();
@@ -259,6 +272,7 @@ impl Request {
             "db_upgrade" => to("/v1/databases/ledger/upgrade", json!({ "to": "11.8" })),
             "project_import" => workflow(project_import(city).await),
             "project_export" => workflow(json!({ "name": "ledger", "database": "ledger", "user": "export" })),
+            "export_download" => to(DOWNLOADS, download(city)),
             "backup_restore" => {
                 super::backups::back_up(&city.cluster);
                 to("/v1/backups/restore", json!({ "kind": "vm", "name": "web", "as": "result" }))
@@ -301,6 +315,8 @@ impl Request {
     pub fn ask<'a>(&self, city: &'a FakeCity) -> Ask<'a> {
         let user = if matches!(self.kind, "node_restart" | "city_upgrade" | "city_recovery") {
             "admin"
+        } else if self.target == DOWNLOADS {
+            "manager"
         } else {
             "member"
         };
@@ -318,6 +334,12 @@ impl Request {
         } else if self.kind == "db_restore" {
             let reply = timeout(Duration::from_secs(1), self.ask(city).send()).await;
             assert_eq!(reply.ok().map(|it| it.bytes), None, "the response precedes the database");
+        } else if self.target == DOWNLOADS {
+            // The client finishes in advance, so that the runner does not wait for it.
+            let started = self.ask(city).send().await.expect(202);
+            city.delete("manager", &format!("{DOWNLOADS}/{}", started["id"].as_str().expect("an id")))
+                .await
+                .ok();
         } else if self.is_openstack() {
             let client = city.openstack("member").await;
             let reply = timeout(Duration::from_secs(1), client.post(&self.target, self.body.clone())).await;

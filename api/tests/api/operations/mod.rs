@@ -22,7 +22,7 @@ use uuid::Uuid;
 use self::{
     footprint::{added, changes, footprint},
     jobs::{FakeJobs, ROW},
-    kinds::{COPIES, ID, Request, add_services, city, login, upload},
+    kinds::{COPIES, DOWNLOADS, ID, Request, add_services, city, login, upload},
 };
 use crate::city::{FakeCity, Fault};
 
@@ -60,6 +60,27 @@ async fn an_operation_shows_its_progress_holds_its_name_and_ends_with_its_actors
     sleep(Duration::from_secs(3)).await;
     assert_eq!(city.get("member", &path).await.ok()["error"]["code"], "forbidden");
     assert_eq!(city.get("reader", &path).await.ok()["error"]["remedy"], Value::Null);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_export_keeps_its_snapshots_only_while_a_client_renews_or_resumes_it() {
+    let city = city().await;
+    let renew_after = async |minutes: u64, operation: &Value| {
+        sleep(Duration::from_secs(minutes * 60)).await;
+        let path = format!("{DOWNLOADS}/{}/renew", operation["id"].as_str().expect("an id"));
+        city.by("manager", Method::POST, &path).send().await.ok()
+    };
+    let first = Request::prepare(&city, "instant export_download").await.ask(&city).send().await.expect(202);
+    let taken = renew_after(35, &first).await["snapshots"].clone();
+    assert_eq!(taken.as_array().map(Vec::len), Some(2), "{taken}");
+    let resume = json!({ "volumes": [], "resumes": [taken[0]["id"]] });
+    let second = city.post("manager", DOWNLOADS, resume).await.expect(202);
+    for _ in 0..2 {
+        assert_eq!(renew_after(35, &second).await["snapshots"], json!([taken[0]]));
+    }
+    let abandoned = renew_after(0, &first).await;
+    assert_eq!(abandoned["operation"]["phase"], "failed");
+    assert_eq!(abandoned["snapshots"], json!([]));
 }
 
 /// Runs a workflow, and returns its operation.

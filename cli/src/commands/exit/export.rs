@@ -22,7 +22,7 @@ use super::{
     contents::{self, Dumps},
     create_private,
     description::{Description, Item, Secrets},
-    partial::Snapshots,
+    partial::{self, Snapshots},
     share_tar::remove_tree,
     terraform,
 };
@@ -119,9 +119,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         downloaded = directory.download_all(&description, &dumps, app) => downloaded,
         Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
     };
-    let pruned = directory.prune_snapshots(&description.items(), app).await;
+    let pruned = directory.prune_snapshots(&description.items());
+    let ended = directory.journal.snapshots.end(&description.project.id, &downloaded, app).await;
     let removed = dumps.remove_user(&description.project.id, app).await;
-    let finished = match downloaded.and(pruned).and(removed) {
+    let finished = match downloaded.and(pruned).and(ended).and(removed) {
         Ok(()) => directory.finish(&mut description, &secrets, &parts.authority, app).await,
         Err(error) => Err(error),
     };
@@ -273,20 +274,31 @@ impl Directory {
         items.iter().copied().filter(is_missing).collect()
     }
 
-    async fn prune_snapshots(&mut self, items: &[Item<'_>], app: &App) -> Result<()> {
+    fn prune_snapshots(&mut self, items: &[Item<'_>]) -> Result<()> {
         let (missing, parts) = (self.missing(items), self.parts()?);
-        self.journal.snapshots.prune(&self.journal.project, &missing, &parts, app).await?;
+        self.journal.snapshots.prune(&missing, &parts);
         self.save_journal()
     }
 
-    /// Downloads all files. One that fails does not stop the others.
     async fn download_all(&mut self, description: &Description, dumps: &Dumps, app: &App) -> Result<()> {
-        let (items, mut failures, mut lost) = (description.items(), Vec::new(), Vec::new());
+        let (items, project) = (description.items(), &description.project.id);
         self.remove_obsolete(&items)?;
-        self.prune_snapshots(&items, app).await?;
+        self.prune_snapshots(&items)?;
+        let lost = self.journal.snapshots.lost(project, app).await?;
+        self.forget_snapshots(&lost, &items)?;
         let missing = self.missing(&items);
-        self.journal.snapshots.take(&self.journal.project, &missing, app).await?;
+        self.journal.snapshots.request(project, &missing, app).await?;
         self.save_journal()?;
+        let renewals = partial::renew(project, self.journal.snapshots.operation.clone(), app);
+        tokio::select! {
+            downloaded = Box::pin(self.download_each(&items, dumps, app)) => downloaded,
+            ended = renewals => ended,
+        }
+    }
+
+    /// Downloads the files. One that fails does not stop the others.
+    async fn download_each(&mut self, items: &[Item<'_>], dumps: &Dumps, app: &App) -> Result<()> {
+        let (mut failures, mut lost) = (Vec::new(), Vec::new());
         for (item, number) in items.iter().zip(1..) {
             let title = format!("[{number}/{}] {}", items.len(), item.path());
             if let Some(taken_at) = self.intact_since(*item, app).await {
@@ -307,7 +319,7 @@ impl Directory {
                 }
             }
         }
-        self.forget_snapshots(&lost, &items)?;
+        self.forget_snapshots(&lost, items)?;
         let Some((object, first)) = failures.first() else { return Ok(()) };
         let what = format!("the export lacks {}", count(failures.len(), "file"));
         let mut error = CliError::new(first.exit, "incomplete", what);
@@ -318,7 +330,7 @@ impl Directory {
         Err(error.because(format!("to do without one, add for example: --without {object}")))
     }
 
-    /// Forgets expired or lost snapshots, so that the next run takes new ones. Files already downloaded from
+    /// Forgets expired or lost snapshots, so that new ones are taken. Files already downloaded from
     /// them are replaced too, because a VM's disks must be from the same moment.
     fn forget_snapshots(&mut self, lost: &[v1::ExportSnapshot], items: &[Item<'_>]) -> Result<()> {
         let parts = self.parts()?;

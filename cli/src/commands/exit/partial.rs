@@ -1,7 +1,7 @@
 //! Downloads that continue after an interruption, and the snapshots that keep their sources unchanged meanwhile.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs::{self, File},
     io,
     os::unix::fs::OpenOptionsExt,
@@ -9,9 +9,11 @@ use std::{
     time::Duration,
 };
 
-use scp_client::{problem::Code, v1};
+use scp_client::{client::ClientError, problem::Code, v1};
+use scp_model::backoff::Backoff;
+use scp_workflow::problem::found;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::description::Item;
 use crate::{
@@ -22,8 +24,11 @@ use crate::{
 
 /// Interval at which progress is saved. A killed command loses this much of its download.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout for deleting a snapshot. One that is not deleted expires.
-const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for ending the operation, which otherwise expires.
+const END_TIMEOUT: Duration = Duration::from_secs(10);
+/// Far shorter than the lease, because a renewal also detects a cancellation.
+const RENEW_INTERVAL: Duration = Duration::from_secs(30);
+const READY_POLL: Backoff = Backoff::from_millis(100, 2_000);
 const CURSOR: &str = "cursor";
 
 /// A partial download: a sparse file, with a record of how many of its bytes are durable. Its name identifies
@@ -68,7 +73,11 @@ impl Partial {
 
 /// The snapshots of an export.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Snapshots(Vec<v1::ExportSnapshot>);
+pub struct Snapshots {
+    /// The id of the operation that owns the snapshots.
+    pub operation: Option<String>,
+    taken: Vec<v1::ExportSnapshot>,
+}
 
 fn volume_of(item: Item<'_>) -> Option<&v1::Resource<v1::Volume>> {
     if let Item::Volume(it) | Item::Share(it) = item { Some(it) } else { None }
@@ -82,43 +91,86 @@ pub fn path(dir: &Path, identity: &[&str]) -> PathBuf {
 impl Snapshots {
     pub fn of(&self, item: Item<'_>) -> Option<&v1::ExportSnapshot> {
         let volume = volume_of(item)?;
-        self.0.iter().find(|it| it.volumes.contains(&volume.id))
+        self.taken.iter().find(|it| it.volumes.contains(&volume.id))
     }
 
     /// Forgets a snapshot, and removes its partial downloads.
     pub fn forget(&mut self, id: &str, dir: &Path) {
-        for volume in self.0.extract_if(.., |it| it.id == id).flat_map(|it| it.volumes) {
+        for volume in self.taken.extract_if(.., |it| it.id == id).flat_map(|it| it.volumes) {
             // The download may not have started.
             let _ = fs::remove_file(path(dir, &[id, &volume]));
         }
     }
 
-    /// Takes one snapshot for the disks of each VM, and one for each other volume. A volume that cannot have
-    /// one is read live later.
-    pub async fn take(&mut self, project: &str, missing: &[Item<'_>], app: &App) -> Result<()> {
-        let mut groups = BTreeMap::<&str, (&str, Vec<String>)>::new();
-        for it in missing.iter().filter(|it| self.of(**it).is_none()).filter_map(|it| volume_of(*it)) {
-            let (id, name) = it.spec.vm.as_ref().map_or((&it.id, &it.name), |vm| (&vm.id, &vm.name));
-            groups.entry(id.as_str()).or_insert((name.as_str(), Vec::new())).1.push(it.id.clone());
-        }
+    /// The snapshots that the city has deleted since the interruption. Without an answer, their downloads find out.
+    pub async fn lost(&mut self, project: &str, app: &App) -> Result<Vec<v1::ExportSnapshot>> {
+        let Some(id) = &self.operation else { return Ok(Vec::new()) };
+        let Ok(download) = found(app.client().await?.renew_export_download(project, id).await) else {
+            return Ok(Vec::new());
+        };
+        let download = download.and_then(|it| running(it).ok());
+        self.operation.take_if(|_| download.is_none());
+        let kept = download.map(|it| it.snapshots).unwrap_or_default();
+        Ok(self.taken.iter().filter(|it| kept.iter().all(|kept| kept.id != it.id)).cloned().collect())
+    }
+
+    /// Starts an operation, which takes over the kept snapshots, and waits until it has taken the others.
+    pub async fn request(&mut self, project: &str, missing: &[Item<'_>], app: &App) -> Result<()> {
+        let volumes = missing.iter().filter(|it| self.of(**it).is_none()).filter_map(|it| volume_of(*it));
+        let request = v1::ExportDownloadStart {
+            volumes: volumes.map(|it| it.id.clone()).collect(),
+            resumes: self.taken.iter().map(|it| it.id.clone()).collect(),
+        };
         let client = app.slow_client().await?;
-        for (name, volumes) in groups.into_values() {
-            match client.take_export_snapshot(project, &v1::ExportSnapshotCreate { volumes }).await {
-                Ok(taken) => self.0.extend(Some(taken).filter(|it| !it.volumes.is_empty())),
-                // The server has release 0.3.
-                Err(error) if error.code() == Code::RouteUnknown.text() => break,
-                Err(error) => {
-                    app.out.talk(format!(
-                        "warning: {name} has no snapshot, so its download cannot resume: {error}"
-                    ));
-                }
+        let id = match client.start_export_download(project, &request).await {
+            Ok(operation) => operation.id,
+            // Some servers have release 0.3, so the volumes are read live.
+            Err(error)
+                if [Code::RouteUnknown, Code::LevelTooLow].iter().any(|it| it.text() == error.code()) =>
+            {
+                return Ok(());
             }
+            Err(error) if app.global.stale => {
+                app.out.talk(format!("warning: no snapshot is taken, so downloads cannot resume: {error}"));
+                return Ok(());
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let (interrupted, mut pause) = (self.operation.replace(id.clone()), None);
+        let download = loop {
+            sleep(*pause.insert(READY_POLL.after(pause))).await;
+            let download = running(client.renew_export_download(project, &id).await?)?;
+            if download.is_ready {
+                break download;
+            }
+        };
+        download.operation.report.notes.into_iter().for_each(|note| app.out.talk(note));
+        self.taken.extend(download.snapshots.into_iter().filter(|it| !request.resumes.contains(&it.id)));
+        if let Some(id) = interrupted {
+            // Ignore a failure: nothing renews that operation any more.
+            let _ = timeout(END_TIMEOUT, client.cancel_operation(&id)).await;
+        }
+        Ok(())
+    }
+
+    /// Ends the operation, unless a repeated export can resume from its snapshots.
+    pub async fn end(&self, project: &str, outcome: &Result<()>, app: &App) -> Result<()> {
+        let Some(id) = self.operation.as_ref().filter(|_| self.taken.is_empty()) else { return Ok(()) };
+        let client = app.client().await?;
+        let ended = async {
+            match outcome {
+                Ok(()) => client.finish_export_download(project, id).await,
+                Err(_) => client.cancel_operation(id).await.map(drop),
+            }
+        };
+        if !matches!(timeout(END_TIMEOUT, ended).await, Ok(Ok(()))) {
+            app.out.talk("warning: the snapshots of this export were not deleted. They expire after an hour");
         }
         Ok(())
     }
 
     /// Keeps only the snapshots that are partly downloaded, so that a repeated export has the newest data that it can.
-    pub async fn prune(&mut self, project: &str, missing: &[Item<'_>], dir: &Path, app: &App) -> Result<()> {
+    pub fn prune(&mut self, missing: &[Item<'_>], dir: &Path) {
         let missing: BTreeSet<&String> = missing.iter().filter_map(|it| Some(&volume_of(*it)?.id)).collect();
         let is_needed = |it: &v1::ExportSnapshot| {
             it.volumes.iter().any(|volume| missing.contains(volume))
@@ -127,17 +179,29 @@ impl Snapshots {
                     .iter()
                     .any(|volume| path(dir, &[&it.id, volume]).with_extension(CURSOR).exists())
         };
-        let client = app.client().await?;
-        for it in self.0.extract_if(.., |it| !is_needed(it)).collect::<Vec<_>>() {
-            if !matches!(
-                timeout(DELETE_TIMEOUT, client.delete_export_snapshot(project, &it.id)).await,
-                Ok(Ok(()))
-            ) {
-                app.out
-                    .talk("warning: a snapshot of this export was not deleted. It expires after seven days");
-            }
+        self.taken.retain(is_needed);
+    }
+}
+
+/// Fails if the download's operation has ended.
+fn running(download: v1::ExportDownload) -> Result<v1::ExportDownload> {
+    if download.operation.phase == v1::OperationPhase::Running {
+        return Ok(download);
+    }
+    Err(match download.operation.error {
+        Some(problem) => ClientError::Problem(Box::new(problem)).into(),
+        None => CliError::failed("another client has ended the export's operation"),
+    })
+}
+
+/// Renews the operation's lease, also through outages. Returns only with an error, when the operation has ended.
+pub async fn renew(project: &str, operation: Option<String>, app: &App) -> Result<()> {
+    let Some(id) = operation else { return std::future::pending().await };
+    loop {
+        sleep(RENEW_INTERVAL).await;
+        if let Ok(download) = app.client().await?.renew_export_download(project, &id).await {
+            running(download)?;
         }
-        Ok(())
     }
 }
 

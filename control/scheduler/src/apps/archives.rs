@@ -1,6 +1,6 @@
 //! Plans `DeleteArchive` for archives that no release or operation needs.
 
-use scp_model::{Command, app::cron::MINUTE_MS, command::DeleteArchive};
+use scp_model::{Command, app::cron::MINUTE_MS, command::DeleteArchive, operation::Operation};
 
 use crate::Round;
 
@@ -16,10 +16,21 @@ pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {
         .filter(|it| it.is_archive && round.view.now.since_ms(it.created_at) >= ARCHIVE_UNUSED_MS)
         .peekable();
     let Some(mut used) = old.peek().map(|_| round.state.archives_in_use()) else { return Vec::new() };
-    let is_recent = |at| round.view.now.since_ms(at) < EXPORT_KEPT_MS;
-    let operations = round.state.operations.all().filter(|it| it.ended_at.is_none_or(is_recent));
+    let operations = round.state.operations.all().filter(|it| keeps_files(round, it));
     used.extend(operations.flat_map(|it| it.files()));
     old.filter(|it| !used.contains(&it.id))
         .map(|it| Command::DeleteArchive(DeleteArchive { id: it.id }))
         .collect()
+}
+
+/// A dump of a project's export is kept while its download runs, and otherwise like an unused upload.
+fn keeps_files(round: &Round<'_>, operation: &Operation) -> bool {
+    let Some(ended_at) = operation.ended_at else { return true };
+    let (work, age_ms) = (&operation.work, round.view.now.since_ms(ended_at));
+    if !work.is_export_dump() {
+        return age_ms < EXPORT_KEPT_MS;
+    }
+    let mut downloads = round.state.operations.running.values().filter(|it| it.work.is_download());
+    age_ms < ARCHIVE_UNUSED_MS
+        || downloads.any(|it| it.work.project() == work.project() && it.started_at <= ended_at)
 }

@@ -17,7 +17,7 @@ use scp_model::{
     message,
     operation::{
         ATTEMPTS_MAX, CANCEL_REQUESTED, ChangeOperation, Operation, OperationChange, OperationError,
-        OperationFence, OperationPhase, OperationProgress, OperationUpdate, STAGE, Work,
+        OperationFence, OperationPhase, OperationProgress, OperationUpdate, RELEASED, RENEWED, STAGE, Work,
     },
     resource::Spec,
     secret::plain_len,
@@ -74,6 +74,8 @@ impl Effect for ChangeOperation {
                 }
                 Operation { phase: OperationPhase::Failed(error), ..state.operation_of(id, epoch, runner)? }
             }
+            OperationChange::Renew => return change.note_lease(id, RENEWED),
+            OperationChange::Release => return change.note_lease(id, RELEASED),
             OperationChange::Cancel => {
                 let Some(operation) = state.operations.running.get(&id).filter(|it| it.may_cancel()) else {
                     return Ok(());
@@ -109,6 +111,7 @@ fn updated(
                 operation.fetched.push(files);
             }
         }
+        OperationUpdate::KeepSnapshot(id) => change.keep_snapshot(&operation, id),
         OperationUpdate::RestartEmpty(key) => change.restart_empty(key)?,
         OperationUpdate::FilesReverted(app) => {
             let status = change.state.apps.statuses.contains_key(&app).then(|| change.app_status(app));
@@ -212,6 +215,15 @@ impl Change<'_> {
         Ok(())
     }
 
+    /// Sets a client's checkpoint. `changed_at` stays, because the scheduler detects a silent runner by it.
+    fn note_lease(&mut self, id: OperationId, checkpoint: &str) -> Verdict {
+        if let Some(mut operation) = self.state.operations.running.get(&id).map(|it| Operation::clone(it)) {
+            operation.checkpoints.insert(checkpoint.into(), self.index.to_string());
+            self.state.operations.store(operation);
+        }
+        Ok(())
+    }
+
     /// Applies `step`, which executes `command`, as a part of an operation.
     pub(super) fn fenced(
         &mut self,
@@ -298,7 +310,12 @@ impl Change<'_> {
                 ended.remove(&oldest);
             }
         }
+        let (id, ends_download) =
+            (operation.id, operation.work.is_download() && operation.ended_at.is_some());
         self.state.operations.store(operation);
+        if ends_download {
+            self.settle_download(id);
+        }
     }
 
     /// Deletes the operation's objects, newest first. An object that is in use or protected stays in the

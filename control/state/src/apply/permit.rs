@@ -73,6 +73,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) => Speaker::Owner,
         Command::ChangeOperation(it) => match it.change {
             OperationChange::Start { .. } | OperationChange::Assign { .. } | OperationChange::Cancel => Speaker::Owner,
+            OperationChange::Renew | OperationChange::Release => Speaker::Owner,
             OperationChange::Claim { runner, .. } | OperationChange::Update { runner, .. } => Speaker::Only(runner),
             OperationChange::Fail { runner, .. } => Speaker::Node(runner),
         },

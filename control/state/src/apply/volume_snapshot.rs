@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    ImageId, Kind, NodeId, ResourceId, ResourceKey, Subject,
+    ImageId, Kind, NodeId, OperationId, ResourceId, ResourceKey, Subject,
     command::RetireImage,
     image::{Firmware, Image, ImageSource},
     message,
+    operation::Operation,
     volume::Volume,
     volume_snapshot::{
         EXPORT_SNAPSHOTS_MAX, RELEASE_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport,
@@ -28,7 +29,17 @@ fn key_of(id: ResourceId) -> ResourceKey {
 impl State {
     pub fn has_export_snapshot(&self, volume: ResourceId, id: ImageId) -> bool {
         let snapshot = self.storage.volumes.get(&volume).and_then(|it| it.snapshot(id));
-        snapshot.is_some_and(|it| it.owner == SnapshotOwner::Export && it.is_taken)
+        snapshot.is_some_and(|it| matches!(it.owner, SnapshotOwner::Export(_)))
+    }
+
+    /// The snapshots that a download owns, each with its volume.
+    pub fn export_snapshots(&self, download: OperationId) -> Vec<(ResourceId, &VolumeSnapshot)> {
+        let all = self
+            .storage
+            .volumes
+            .iter()
+            .flat_map(|(id, status)| status.snapshots.iter().map(move |it| (*id, it)));
+        all.filter(|(_, it)| it.owner == SnapshotOwner::Export(download)).collect()
     }
 
     fn snapshot_mut(&mut self, volume: ResourceId, id: ImageId) -> Option<&mut VolumeSnapshot> {
@@ -75,8 +86,9 @@ impl State {
         let (mut releases, mut exports) = (0, 0);
         let is_surplus = |it: &&VolumeSnapshot| match it.owner {
             SnapshotOwner::Unclaimed => false,
-            SnapshotOwner::Export => {
-                exports += usize::from(it.is_taken);
+            SnapshotOwner::Export(download) if !self.operations.running.contains_key(&download) => true,
+            SnapshotOwner::Export(_) => {
+                exports += 1;
                 exports > EXPORT_SNAPSHOTS_MAX
             }
             SnapshotOwner::Image(id) => self.compute.images.get(&id).is_none_or(|image| {
@@ -160,6 +172,26 @@ impl Change<'_> {
             _ => return,
         }
         self.settle_snapshots(volume);
+    }
+
+    pub(super) fn keep_snapshot(&mut self, download: &Operation, id: ImageId) {
+        let own = self.state.resources_of(Kind::Volume).filter(|it| it.project == download.work.project());
+        let volumes: Vec<_> = own.map(|it| it.id).filter(|it| self.state.has_snapshot(*it, id)).collect();
+        for volume in volumes {
+            if let Some(it) = self.state.snapshot_mut(volume, id)
+                && it.is_taken
+                && matches!(it.owner, SnapshotOwner::Unclaimed | SnapshotOwner::Export(_))
+            {
+                it.owner = SnapshotOwner::Export(download.id);
+            }
+            self.settle_snapshots(volume);
+        }
+    }
+
+    /// Removes the snapshots of a download that has ended.
+    pub(super) fn settle_download(&mut self, download: OperationId) {
+        let volumes: Vec<_> = self.state.export_snapshots(download).iter().map(|it| it.0).collect();
+        volumes.into_iter().for_each(|volume| self.settle_snapshots(volume));
     }
 
     /// Removes the snapshots that nothing needs, and a purged volume with its last one.

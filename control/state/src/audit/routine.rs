@@ -20,6 +20,7 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
         (Actor::Node(_), Command::ChangeOperation(it)) => {
             matches!(it.change, OperationChange::Claim { .. } | OperationChange::Update { .. })
         }
+        (_, Command::ChangeOperation(it)) => it.change == OperationChange::Renew,
         (Actor::Node(_), Command::ReportTarget(it)) => match &it.report {
             TargetReport::Reach(_) | TargetReport::Locks(_) => true,
             TargetReport::Protection(_) => false,

@@ -150,7 +150,7 @@ impl Snapshots {
         let id = ImageId(Uuid::new_v4());
         let index = self.report(for_each(&order.volumes, id, &SnapshotReport::Begin(order.owner))).await?;
         let outcome = self.take_begun(order, id, index).await;
-        if outcome.is_err() && matches!(order.owner, SnapshotOwner::Unclaimed | SnapshotOwner::Export) {
+        if outcome.is_err() && order.owner == SnapshotOwner::Unclaimed {
             // Ignore a failure: the snapshot then expires by itself.
             let _ = self.report(for_each(&order.volumes, id, &SnapshotReport::Discard)).await;
         }

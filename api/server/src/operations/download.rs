@@ -1,0 +1,102 @@
+//! The download of a project's export: takes the snapshots, and owns them while the client renews its lease.
+//!
+//! The state removes the snapshots in the commit that ends the operation. Another runner continues with the same ones.
+
+use std::collections::BTreeMap;
+
+use scp_cluster::Consistency;
+use scp_model::{
+    ImageId, Kind, OperationId, ResourceId, ResourceKey, Subject,
+    operation::{OperationUpdate, RELEASED, RENEWED, Workflow},
+    volume::Volume,
+    volume_snapshot::SnapshotOwner,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::{
+    POLL_INTERVAL, Run,
+    run::persist,
+    workflow::{open, seal},
+};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    v1::Problem,
+};
+
+/// The checkpoint that follows the last snapshot.
+pub(crate) const READY: &str = "ready";
+/// The lease: an hour, in which a client can reboot and resume. It counts successful polls, because no client
+/// can renew without a quorum.
+const LEASE_POLLS: u64 = 3600 / POLL_INTERVAL.as_secs();
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Plan {
+    pub(crate) volumes: Vec<ResourceId>,
+    /// The snapshots to take over from an interrupted download.
+    pub(crate) resumes: Vec<ImageId>,
+}
+
+pub(super) async fn steps(run: &Run, work: &Workflow) -> Result<Value, Problem> {
+    run.call.may(Action::GrantManage, work.project.map_or(Scope::City, Scope::Project))?;
+    let (record, cluster) = (run.call.made(run.record())?, run.call.cluster());
+    if !record.checkpoints.contains_key(READY) {
+        let plan: Plan = open(cluster, work.project, &work.parameters)?;
+        for id in plan.resumes {
+            run.update(OperationUpdate::KeepSnapshot(id)).await?;
+        }
+        take_snapshots(run, record.id, &plan.volumes).await?;
+        // Commit the warnings first, for a client of another server. Like all notes, they are optional.
+        let report = run.live.borrow().report.clone();
+        let _ = run.update(OperationUpdate::Report(seal(cluster, work.project, &report).await?)).await;
+        run.update(OperationUpdate::Checkpoint { name: READY.into(), value: String::new() }).await?;
+    }
+    run.live
+        .send_modify(|it| it.report.waiting_for = Some("its client has not downloaded all files yet".into()));
+    let (mut renewal, mut silent_polls) = (None, 0);
+    while silent_polls < LEASE_POLLS {
+        let read = || async { Ok(cluster.read(Consistency::Linearizable).await?) };
+        let state = persist(&run.live, read).await?.state;
+        let checkpoints = &run.call.made(state.operations.get(record.id))?.checkpoints;
+        if checkpoints.contains_key(RELEASED) {
+            return Ok(Value::Null);
+        }
+        let newest = checkpoints.get(RENEWED).cloned();
+        silent_polls = if newest == renewal { silent_polls + 1 } else { 0 };
+        renewal = newest;
+        sleep(POLL_INTERVAL).await;
+    }
+    Err(Problem::new(
+        Code::WrongState,
+        "the export's client was silent for an hour, so its snapshots are deleted",
+    )
+    .remedy("Repeat the export, with the same directory."))
+}
+
+/// Takes one snapshot of the disks of each VM, and one of each other volume. A volume without one is read live.
+async fn take_snapshots(run: &Run, download: OperationId, volumes: &[ResourceId]) -> Result<(), Problem> {
+    let (state, mut groups) = (&run.call.state, BTreeMap::<Subject, Vec<ResourceId>>::new());
+    let kept = state.export_snapshots(download);
+    for &id in volumes {
+        if kept.iter().all(|it| it.0 != id) {
+            let vm = state.spec_of::<Volume>(id).and_then(|it| it.vm);
+            let group = vm.map_or(Subject::Resource(ResourceKey { kind: Kind::Volume, id }), Subject::Vm);
+            groups.entry(group).or_default().push(id);
+        }
+    }
+    for (group, volumes) in groups {
+        let vm = if let Subject::Vm(id) = group { Some(id) } else { None };
+        match run.call.cluster().take_snapshot(vm, &volumes, SnapshotOwner::Unclaimed).await {
+            Ok(Some(taken)) => run.update(OperationUpdate::KeepSnapshot(taken.id)).await?,
+            Ok(None) => {}
+            Err(error) => {
+                let name = state.name_of(group).map_or_else(|| group.id(), ToString::to_string);
+                let why = Problem::from(error);
+                run.say(format!("warning: {name} has no snapshot, so its download cannot resume: {why}"));
+            }
+        }
+    }
+    Ok(())
+}

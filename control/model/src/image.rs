@@ -18,6 +18,8 @@ use crate::{
     Digest, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, vm_snapshot::SnapshotPart,
 };
 
+/// The key and value of the label on a disk that a project's import has uploaded. Such an image expires if unused.
+pub const UPLOAD_LABEL: (&str, &str) = ("scp-import", "upload");
 /// Size of every chunk except the last.
 pub const CHUNK_BYTES: u64 = 4 << 20;
 /// Maximum size of an image file, chosen so that its manifest fits in one mesh message.

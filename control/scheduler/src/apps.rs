@@ -84,7 +84,8 @@ pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) ->
         (round.view.now.since_ms(waiting.created_at.max(round.view.leader_since)) >= TASK_MS)
             .then_some(cancel)
     });
-    steps.chain(overdue).chain(archives::unused_archives(round)).take(room).collect()
+    let unused = archives::unused_archives(round).into_iter().chain(archives::abandoned_disks(round));
+    steps.chain(overdue).chain(unused).take(room).collect()
 }
 
 /// An additional instance of a release.

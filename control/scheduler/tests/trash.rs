@@ -11,6 +11,8 @@ use scp_model::{
     database::{Backup, Database, DatabaseStatus, Position},
     disk::DiskSeen,
     fact::{MemberFact, MemberRun},
+    image::UPLOAD_LABEL,
+    label::LabelValue,
     op::{Acks, Role},
     resource::Spec,
     trash::RETENTION_S,
@@ -210,4 +212,32 @@ fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
     }
     assert_eq!(disks(&town), [None; 3]);
     assert!(names.iter().all(|name| town.state.promised_on(town.node(name), disk) == 0));
+}
+
+#[test]
+fn the_unused_disks_of_an_import_expire_a_day_after_its_last_upload() {
+    let mut town = Town::of(&["n1"], 4);
+    let left = |town: &mut Town, hours: u64| {
+        town.pass_ms(hours * 3_600_000);
+        town.schedule(town.leader());
+        town.state.compute.images.values().map(|it| it.name.to_string()).collect::<Vec<_>>().join(" ")
+    };
+    let upload = |town: &mut Town, name: &str| {
+        town.image(name, "n1");
+        let (subject, value) =
+            (Subject::Image(town.image_id(name)), LabelValue::try_from(UPLOAD_LABEL.1.to_owned()));
+        town.state
+            .tenancy
+            .labels
+            .insert(subject, std::sync::Arc::new([(town::name(UPLOAD_LABEL.0), value.unwrap())].into()));
+    };
+    town.image("import-0123456789abcdef", "n1");
+    upload(&mut town, "used");
+    town.create(&town::VmShape { image: "used", ..town::vm("web") });
+    let lasting = left(&mut town, 0);
+    upload(&mut town, "first");
+    assert_eq!(left(&mut town, 23), format!("{lasting} first"));
+    upload(&mut town, "second");
+    assert_eq!(left(&mut town, 23), format!("{lasting} first second"));
+    assert_eq!(left(&mut town, 1), lasting);
 }

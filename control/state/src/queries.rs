@@ -276,7 +276,7 @@ impl State {
         })
     }
 
-    pub(crate) fn is_image_used(&self, image: ImageId) -> bool {
+    pub fn is_image_used(&self, image: ImageId) -> bool {
         self.derived.image_users.contains_key(&image)
             || self.volumes_from(image).next().is_some()
             || self.storage.volumes.values().any(|it| it.former_image == Some(image))

@@ -1,6 +1,12 @@
-//! Plans `DeleteArchive` for archives that no release or operation needs.
+//! Plans the deletion of archives that no release or operation needs, and of the disks of abandoned imports.
 
-use scp_model::{Command, app::cron::MINUTE_MS, command::DeleteArchive, operation::Operation};
+use scp_model::{
+    Command, ProjectId, Subject,
+    app::cron::MINUTE_MS,
+    command::{DeleteArchive, DeleteImage},
+    image::{Image, UPLOAD_LABEL},
+    operation::Operation,
+};
 
 use crate::Round;
 
@@ -9,6 +15,28 @@ use crate::Round;
 const ARCHIVE_UNUSED_MS: u64 = 60 * MINUTE_MS;
 /// How long the files that an operation has written are kept for download.
 const EXPORT_KEPT_MS: u64 = 24 * 60 * MINUTE_MS;
+/// How long an import's disks outlast its last upload or operation. The next disk can take hours to arrive.
+const DISKS_KEPT_MS: u64 = 24 * 60 * MINUTE_MS;
+
+pub(super) fn abandoned_disks(round: &Round<'_>) -> Vec<Command> {
+    let (state, is_recent) = (round.state, |at| round.view.now.since_ms(at) < DISKS_KEPT_MS);
+    let is_upload = |it: &&Image| {
+        let labels = state.tenancy.labels.get(&Subject::Image(it.id));
+        labels
+            .is_some_and(|all| all.iter().any(|(key, value)| (key.as_str(), value.as_str()) == UPLOAD_LABEL))
+    };
+    let uploads: Vec<&Image> = state.compute.images.values().filter(is_upload).collect();
+    let is_importing = |project: ProjectId| {
+        let mut imports = state.operations.all().filter(|it| it.work.is_project_import());
+        uploads.iter().any(|it| it.project == project && is_recent(it.created_at))
+            || imports.any(|it| it.work.project() == Some(project) && it.ended_at.is_none_or(is_recent))
+    };
+    let unused = uploads.iter().filter(|it| !it.settings.is_protected && !state.is_image_used(it.id));
+    unused
+        .filter(|it| !is_importing(it.project))
+        .map(|it| Command::DeleteImage(DeleteImage { id: it.id }))
+        .collect()
+}
 
 pub(super) fn unused_archives(round: &Round<'_>) -> Vec<Command> {
     let images = round.state.compute.images.values();

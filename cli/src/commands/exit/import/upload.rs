@@ -8,6 +8,7 @@ use scp_client::{
     problem::Code,
     v1,
 };
+use scp_model::image::UPLOAD_LABEL;
 use scp_workflow::{
     Request,
     project::import::{Files, Imported, ProjectImport, TEMPORARY_PREFIX, own_image},
@@ -30,6 +31,7 @@ const REQUEST_BYTES_MAX: usize = 512 << 10;
 const FILES_MAX: usize = 50;
 /// How long an uploaded file is assumed to exist. The city deletes an unused file after an hour.
 const FILES_KEPT: Duration = Duration::from_secs(55 * 60);
+const TOO_SLOW: &str = "the uploads take longer than the city keeps them";
 
 #[async_trait]
 impl Files for Import<'_> {
@@ -38,7 +40,11 @@ impl Files for Import<'_> {
             Item::Image(it) => self.upload_disk(item, it.name.clone(), Some(it.firmware)).await,
             Item::Volume(_) => {
                 let digest = checksums::of_bytes(format!("{} {}", self.mark, item.path()).as_bytes());
-                self.upload_disk(item, format!("{TEMPORARY_PREFIX}{digest:.16}"), None).await
+                let id = self.upload_disk(item, format!("{TEMPORARY_PREFIX}{digest:.16}"), None).await?;
+                let labels =
+                    v1::LabelsSet::from([(UPLOAD_LABEL.0.to_owned(), Some(UPLOAD_LABEL.1.to_owned()))]);
+                self.client.label::<serde_json::Value>("images", &id, None, &labels).await?;
+                Ok(id)
             }
             Item::Package(it) | Item::Built(it) => self.upload_package(item, it.name.clone()).await,
             Item::Share(_) | Item::Dump(..) => Ok(files::reference(&self.export.file(item)?)),
@@ -118,7 +124,12 @@ impl Import<'_> {
                 stored => request.files.insert(item.path(), stored?),
             };
             if first_stored_at.get_or_insert_with(Instant::now).elapsed() > FILES_KEPT {
-                return decline("the uploads take longer than the city keeps them");
+                return decline(TOO_SLOW);
+            }
+        }
+        for id in request.disks.values() {
+            if found(self.client.get_image(id, None).await)?.is_none() {
+                return decline(TOO_SLOW);
             }
         }
         let started =

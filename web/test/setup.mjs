@@ -109,7 +109,11 @@ try {
     await field("user").fill("admin");
     await field("password").fill(given.password);
     await submit.click();
-    await page.locator(".sidebar").waitFor();
+    // A slow login shows an alert too, but its button stays disabled and it may still succeed.
+    const refusal = page.locator(".login form:not(:has([type=submit][aria-disabled=true])) [role=alert]");
+    await page.locator(".sidebar").or(refusal).first().waitFor();
+    const errors = await refusal.allInnerTexts();
+    assert.deepEqual(errors, [], `the login failed: ${errors.join(" ")}`);
   }
   console.log(JSON.stringify(result));
 } catch (error) {

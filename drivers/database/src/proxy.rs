@@ -114,6 +114,7 @@ impl Proxy {
         let mut line = String::new();
         stream.read_line(&mut line).await?;
         if let Some(orders) = line.strip_prefix("endpoints ") {
+            self.clients.note_switchovers(&self.known.borrow());
             self.known.send_replace(Arc::new(serde_json::from_str(orders)?));
             return stream.write_all(b"ok\n").await;
         }

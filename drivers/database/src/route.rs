@@ -60,11 +60,23 @@ struct Shared {
     aliases: BTreeMap<(ResourceId, u64), u64>,
     cancelled: BTreeMap<(ResourceId, u64), Arc<AtomicBool>>,
     refused_at: BTreeMap<ResourceId, Instant>,
+    switched_at: BTreeMap<ResourceId, Instant>,
 }
 
 impl Clients {
     fn lock(&self) -> MutexGuard<'_, Shared> {
         lock(&self.0)
+    }
+
+    /// Records the switchovers in endpoints that are being replaced. Endpoints omit a switchover once its new
+    /// primary is chosen, although that member must still be promoted and wait for a replica.
+    pub(crate) fn note_switchovers(&self, replaced: &Endpoints) {
+        let switching = replaced.databases.iter().filter(|(_, it)| it.handing_over.is_some());
+        self.lock().switched_at.extend(switching.map(|(id, _)| (*id, Instant::now())));
+    }
+
+    fn has_just_switched(&self, database: ResourceId) -> bool {
+        self.lock().switched_at.get(&database).is_some_and(|at| at.elapsed() < SWITCHOVER_WAIT)
     }
 
     fn resolve(&self, database: ResourceId, id: u64) -> u64 {
@@ -220,6 +232,7 @@ impl Route {
             let _ = timeout(WAITS_FOR, self.wait_while(|it| it.handing_over.is_none())).await;
             match self.read(|it| it.handing_over.is_some()) {
                 Some(true) => longest.await,
+                Some(false) if self.clients.has_just_switched(self.database) => longest.await,
                 Some(false) => {}
                 // A new proxy has no endpoints yet.
                 None => sleep(WAITS_FOR).await,
@@ -321,6 +334,13 @@ mod tests {
                 sender.send_replace(endpoints(handing_over))
             });
             assert_eq!((found.is_ok(), start.elapsed().as_secs()), (false, expected.as_secs()));
+        }
+        // The new primary is chosen, but accepts no clients yet.
+        route.clients.note_switchovers(&sender.send_replace(endpoints(None)));
+        for expected in [SWITCHOVER_WAIT, WAITS_FOR] {
+            let start = Instant::now();
+            assert!(route.find_in_time().await.is_err());
+            assert_eq!(start.elapsed().as_secs(), expected.as_secs());
         }
     }
 }

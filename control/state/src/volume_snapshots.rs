@@ -123,17 +123,6 @@ impl State {
         Ok(())
     }
 
-    /// Checks that an ephemeral disk can use an image. It needs an unencrypted file, so a private snapshot of an
-    /// encrypted volume must be copied explicitly first.
-    pub(crate) fn can_back_ephemeral_disk(&self, image: &Image) -> Result<(), Rejection> {
-        self.can_copy_snapshot(image)?;
-        let is_encrypted = image.source.is_some_and(|it| self.key_of_volume(it.volume).is_some());
-        if is_encrypted && image.is_in_replicas() && image.visibility == Visibility::Private {
-            return Err(message::snapshot_encrypted(&image.name).invalid("image"));
-        }
-        Ok(())
-    }
-
     /// Checks that an image whose data is in the replicas can get a copy of it.
     pub(crate) fn can_copy_snapshot(&self, image: &Image) -> Result<(), Rejection> {
         self.is_no_lost_snapshot(image)?;

@@ -188,8 +188,6 @@ catalogue! {
     snapshot_lost(image) = "no replica has snapshot {image} any more: scpctl image show {image}";
     snapshot_too_large(image) =
         "snapshot {image} is larger than 1 TiB, the limit of a file; create a volume from it: scpctl volume create {image} --from-snapshot {image}";
-    snapshot_encrypted(image) =
-        "snapshot {image} is encrypted, and an ephemeral disk is not; use a volume, or make an unencrypted copy: scpctl image set {image} --standalone --wait";
     snapshot_in_replicas(image) = "snapshot {image} has no pieces; upgrade scpctl, or request /v1/images/{image}/content";
     snapshot_would_be_lost(volume, image) =
         "the replicas of volume {volume} are down or may not hold this image, and new ones would lack snapshot {image}; bring them back, or give it up: scpctl image delete {image}";

@@ -189,7 +189,7 @@ impl Change<'_> {
         let known = state.compute.images.get(&image).expect("the image was checked above");
         let name = known.name.clone();
         if state.root_of(vm.id).is_none() {
-            state.can_back_ephemeral_disk(known)?;
+            state.can_copy_snapshot(known)?;
         }
         if !state.is_image_reachable(known) {
             let why = format!("no server that is up has image {name}; see: scpctl image show {name}");

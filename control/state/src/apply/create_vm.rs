@@ -82,8 +82,7 @@ impl Create for CreateVm {
             Some(_) | None => {
                 image_fits(change.state, spec)?;
                 if !matches!(&self.attachments, Some(VmAttachments { disk: VmDisk::Volume { .. }, .. })) {
-                    let image = change.state.usable_image(spec.image, spec.project)?;
-                    change.state.can_back_ephemeral_disk(image)?;
+                    change.state.can_copy_snapshot(change.state.usable_image(spec.image, spec.project)?)?;
                 }
                 may_exist(change.state, spec)?;
             }

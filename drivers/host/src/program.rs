@@ -18,6 +18,8 @@ const DISK_WAITS_MAX: u32 = 12;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum I/O or processor time that [`while_working`] counts as progress.
 const WORK_MIN: Work = Work { bytes: 16 << 10, ticks: 300 };
+/// [`while_computing`] counts processes as idle if they use less than one core divided by this.
+const IDLE_DIVISOR: u32 = 1000;
 
 #[derive(Debug, Clone, Copy)]
 pub enum Limit {
@@ -66,16 +68,45 @@ pub async fn wait(child: Child, limit: Limit) -> io::Result<Output> {
 ///
 /// Unlike [`Limit::Stall`], this suits a program that does a little work even while it is idle, as restic does.
 pub async fn while_working<F: Future>(pid: Option<u32>, stall_max: Duration, result: F) -> Option<F::Output> {
-    let (mut result, mut before, mut idle) = (std::pin::pin!(result), Work::default(), Duration::ZERO);
+    let mut before = Work::default();
+    let has_worked = move || {
+        let now = pid.and_then(Process::read).map(|it| it.work()).unwrap_or_default();
+        let has_worked =
+            now.bytes >= before.bytes + WORK_MIN.bytes || now.ticks >= before.ticks + WORK_MIN.ticks;
+        if has_worked {
+            before = now;
+        }
+        has_worked
+    };
+    until_stalled(CHECK_INTERVAL, stall_max, has_worked, result).await
+}
+
+/// Like [`while_working`], for the processes of a sandbox, whose cgroup counts their `cpu_time`.
+pub async fn while_computing<F: Future>(
+    cpu_time: impl Fn() -> Duration,
+    stall_max: Duration,
+    result: F,
+) -> Option<F::Output> {
+    let mut before = cpu_time();
+    let has_worked = move || {
+        let now = cpu_time();
+        now.saturating_sub(std::mem::replace(&mut before, now)) >= stall_max / IDLE_DIVISOR
+    };
+    until_stalled(stall_max, stall_max, has_worked, result).await
+}
+
+async fn until_stalled<F: Future>(
+    interval: Duration,
+    stall_max: Duration,
+    mut has_worked: impl FnMut() -> bool,
+    result: F,
+) -> Option<F::Output> {
+    let (mut result, mut idle) = (std::pin::pin!(result), Duration::ZERO);
     while idle < stall_max {
-        if let Ok(result) = tokio::time::timeout(CHECK_INTERVAL, &mut result).await {
+        if let Ok(result) = tokio::time::timeout(interval, &mut result).await {
             return Some(result);
         }
-        let now = pid.and_then(Process::read).map(|it| it.work()).unwrap_or_default();
-        idle += CHECK_INTERVAL;
-        if now.bytes >= before.bytes + WORK_MIN.bytes || now.ticks >= before.ticks + WORK_MIN.ticks {
-            (before, idle) = (now, Duration::ZERO);
-        }
+        idle = if has_worked() { Duration::ZERO } else { idle + interval };
     }
     None
 }
@@ -292,6 +323,17 @@ mod tests {
         assert_eq!(blocking::output(&mut shell(script), Limit::Stall(PERIOD)).unwrap().stdout, b"done\n");
         let error = blocking::output(&mut shell(script), Limit::Deadline(PERIOD)).unwrap_err();
         assert!(error.to_string().starts_with("sh did not end within"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_sandbox_is_awaited_until_its_first_idle_period() {
+        let readings = std::cell::Cell::new(0_u64);
+        let cpu_time = || Duration::from_millis(readings.replace(readings.get() + 1).min(3));
+        assert_eq!(
+            while_computing(cpu_time, Duration::from_millis(1), std::future::pending::<()>()).await,
+            None
+        );
+        assert_eq!(readings.get(), 5);
     }
 
     #[tokio::test]

@@ -19,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+use scp_host::program::{Limit, wait};
 use scp_package::{ErrorKind, Limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
@@ -99,13 +100,10 @@ impl Reader {
         bytes_max: u64,
     ) -> Result<T, Failure> {
         let order = Order { job, bytes_max, directory: self.directory.clone() };
-        let result = async {
-            match self.program {
-                Some(program) => in_child(program, order, files).await,
-                None => spawn_blocking(move || order.execute(files)).await.map_err(io::Error::other)?,
-            }
+        let result = match self.program {
+            Some(program) => in_child(program, order, files).await?,
+            None => on_thread(move || order.execute(files)).await??,
         };
-        let result = timeout(READ_WITHIN, result).await.map_err(|_| Failure::Timeout)??;
         Ok(serde_json::from_str(&result).map_err(io::Error::other)?)
     }
 }
@@ -121,10 +119,14 @@ impl Order {
     }
 }
 
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
+    let ended = timeout(READ_WITHIN, spawn_blocking(work)).await.map_err(|_| Failure::Timeout)?;
+    Ok(ended.map_err(io::Error::other)?)
+}
+
 async fn in_child(program: Program, order: Order, files: Files) -> Result<String, Failure> {
     let parent = order.directory;
-    let root = spawn_blocking(move || tempfile::Builder::new().prefix(".reader-").tempdir_in(parent));
-    let root = root.await.map_err(io::Error::other)??;
+    let root = on_thread(move || tempfile::Builder::new().prefix(".reader-").tempdir_in(parent)).await??;
     let order =
         serde_json::to_vec(&Order { directory: root.path().into(), ..order }).map_err(io::Error::other)?;
     let (mut socket, theirs) = UnixStream::pair()?;
@@ -135,17 +137,24 @@ async fn in_child(program: Program, order: Order, files: Files) -> Result<String
     // Shrink mimalloc's arena, or it would reserve a GiB before the memory limit is set.
     command.arg(COMMAND).env("MIMALLOC_ARENA_RESERVE", "32MiB").kill_on_drop(true);
     command.stdin(stdio(files.input)).stdout(OwnedFd::from(theirs)).stderr(stdio(files.output));
-    let mut child = command.spawn()?;
+    let ended = wait(command.spawn()?, Limit::Deadline(READ_WITHIN));
     // Drop `command` to close our copy of the child's end of the socket.
     drop(command);
-    socket.write_all(&order).await?;
-    socket.shutdown().await?;
-    let mut result = Vec::new();
-    socket.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;
+    let exchange = async move {
+        socket.write_all(&order).await?;
+        socket.shutdown().await?;
+        let mut result = Vec::new();
+        socket.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;
+        Ok::<_, io::Error>(result)
+    };
+    let (output, result) =
+        futures::future::try_join(ended, exchange).await.map_err(|error| match error.kind() {
+            io::ErrorKind::TimedOut => Failure::Timeout,
+            _ => Failure::from(error),
+        })?;
     if let Ok(result) = serde_json::from_slice(&result) {
         return result;
     }
-    let status = child.wait().await?;
-    tracing::warn!(%status, "the reader of a tenant's file ended without a result");
+    tracing::warn!(status = %output.status, "the reader of a tenant's file ended without a result");
     Err(Failure::Content(format!("it cannot be read within {MEMORY_MIB_MAX} MiB of memory")))
 }

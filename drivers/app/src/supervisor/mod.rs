@@ -279,11 +279,9 @@ fn outcome(exit: &Exit, subject: &str) -> InstanceRun {
 async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
     let (spec, limit) = (&instance.spec, instance.spec.config.limits.build_time);
     let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
-    let exit = tokio::select! {
-        exit = running.exit() => exit,
-        () = patience::idle(prepared.sandbox.group(), limit) => {
-            return Err(io::Error::other(format!("the build made no progress for {} s", limit.as_secs())));
-        }
+    let cpu_time = || patience::cpu_time(prepared.sandbox.group());
+    let Some(exit) = scp_host::program::while_computing(cpu_time, limit, running.exit()).await else {
+        return Err(io::Error::other(format!("the build made no progress for {} s", limit.as_secs())));
     };
     if exit.code != 0 && spec.order.program.is_pulled() {
         let why = runtime::build::pull_failure(&prepared.sandbox.root());

@@ -10,8 +10,6 @@ const TICK: Duration = Duration::from_millis(500);
 /// Divisor for time that processes spend waiting for the server. That time still counts in part, so that
 /// every timer eventually expires.
 const HELD_UP_DIVISOR: u32 = 8;
-/// Processes count as idle if they use less than one core divided by this.
-const IDLE_DIVISOR: u32 = 1000;
 
 /// Waits until the processes have had `limit` to work. Time that they spent waiting for the server counts
 /// only partly.
@@ -25,18 +23,7 @@ pub(super) async fn used_up(group: &Group, mut limit: Duration) {
     }
 }
 
-/// Returns when the processes have done next to nothing for a whole `period`.
-pub(super) async fn idle(group: &Group, period: Duration) {
-    loop {
-        let before = cpu_time(group);
-        sleep(period).await;
-        if cpu_time(group).saturating_sub(before) < period / IDLE_DIVISOR {
-            return;
-        }
-    }
-}
-
-fn cpu_time(group: &Group) -> Duration {
+pub(super) fn cpu_time(group: &Group) -> Duration {
     group.cpu_time().unwrap_or_default()
 }
 

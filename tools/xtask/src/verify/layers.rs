@@ -41,6 +41,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-cluster",
             "scp-package",
             "scp-workflow",
+            "scp-host",
         ],
     ),
     ("scp-openstack", &["scp-model", "scp-state", "scp-client", "scp-cluster", "scp-server"]),

@@ -1,95 +1,19 @@
-//! Processes under test: their resource usage and termination.
+//! Processes under test: their ports and resource usage.
 
 use std::{
-    fs::{self, File},
+    fs,
     net::{SocketAddr, TcpListener, UdpSocket},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::Command,
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open},
-};
+use anyhow::{Result, ensure};
+pub use scp_servers::Process;
+use scp_servers::{LoopbackNode, Signal};
 
-/// How long a process may take to end.
-const END_MAX: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
-
-/// One process and its log; ended when it is dropped.
-pub struct Process {
-    child: Child,
-    log: PathBuf,
-}
-
-impl Process {
-    pub fn spawn(command: &mut Command, log: &Path) -> Result<Self> {
-        let file = File::options().create(true).append(true).open(log)?;
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-        let name = command.get_program().to_string_lossy().into_owned();
-        let child = command.spawn().with_context(|| format!("{name} cannot be started"))?;
-        Ok(Self { child, log: log.into() })
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    fn number(&self) -> Result<Pid> {
-        i32::try_from(self.pid()).ok().and_then(Pid::from_raw).context("a pid is a positive i32")
-    }
-
-    fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(self.number()?, signal)?)
-    }
-
-    /// Waits for the process to exit, for at most `limit`.
-    fn ends_within(&self, limit: Timespec) -> Result<()> {
-        let process = pidfd_open(self.number()?, PidfdFlags::empty())?;
-        poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&limit))?;
-        Ok(())
-    }
-
-    /// Sends a signal, and waits until the process has ended.
-    pub fn end(&mut self, signal: Signal) -> Result<()> {
-        self.signal(signal)?;
-        self.child.wait()?;
-        Ok(())
-    }
-
-    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
-        Ok(self.child.try_wait()?)
-    }
-
-    /// Sends SIGKILL, and waits for the process to exit.
-    pub fn kill(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-
-    pub fn cpu(&self) -> Duration {
-        cpu_of(&self.pid().to_string())
-    }
-
-    /// Returns the end of the process's log, for error messages.
-    pub fn log_end(&self) -> String {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<_> = text.lines().collect();
-        lines[lines.len().saturating_sub(15)..].join("\n")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Signal only a running process, because the pid of one that has exited may be reused.
-        if matches!(self.child.try_wait(), Ok(None)) && self.signal(Signal::TERM).is_ok() {
-            // Ignore a timeout: the process is then killed.
-            let _ = self.ends_within(END_MAX);
-        }
-        self.kill();
-    }
+pub fn cpu_time(process: &Process) -> Duration {
+    cpu_of(&process.pid().to_string())
 }
 
 /// CPU time of a process so far, all threads; `self` for this one.
@@ -117,18 +41,22 @@ fn kib(status: &str, field: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// The flags of an `scpd` on the loopback that runs no VMs.
-pub fn scpd_flags(number: usize, data: &Path, socket: &Path, mesh_port: u16, api_port: u16) -> Vec<String> {
-    vec![
-        format!("--data-dir={}", data.display()),
-        format!("--socket={}", socket.display()),
-        "--listen=127.0.0.1".into(),
+/// Starts an `scpd` that logs only warnings, in a zone of its own.
+pub fn start_node(
+    scpd: &Path,
+    dir: &Path,
+    number: usize,
+    mesh_port: u16,
+    api_port: u16,
+) -> Result<LoopbackNode> {
+    let mut command = Command::new(scpd);
+    command.args([
         format!("--mesh-port={mesh_port}"),
         format!("--api-port={api_port}"),
-        format!("--name=n{number}"),
         format!("--zone=z{number}"),
-        "--accelerator=none".into(),
-    ]
+    ]);
+    command.env("SCPD_LOG", "warn,openraft=error").env("NO_COLOR", "1");
+    LoopbackNode::start(command, dir, "127.0.0.1", number)
 }
 
 /// Ports that are free now, for TCP and UDP; another process may be faster, then the start fails.

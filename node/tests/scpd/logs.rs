@@ -21,9 +21,10 @@ async fn a_request_is_found_in_the_logs_by_the_id_that_its_answer_told() {
         panic!("there is no such VM");
     };
     assert_eq!(problem.code, "not_found");
-    let pid = rustix::process::Pid::from_child(&scpd.child);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it is ours");
-    assert!(scpd.child.wait().expect("it ends").success(), "it goes down in order");
+    assert!(
+        scpd.0.process.end(scp_servers::Signal::TERM).expect("it ends").success(),
+        "it goes down in order"
+    );
 
     let log = std::fs::read_to_string(dir.path().join("scpd.log")).expect("a log");
     let lines: Vec<serde_json::Value> = log

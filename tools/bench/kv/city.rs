@@ -1,11 +1,6 @@
 //! A city of three nodes on loopback, with both APIs: the binary API (native lane) and HTTPS.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use scp_api::{
@@ -14,8 +9,9 @@ use scp_api::{
     native::{NativeCity, NewKeypair, WatchClient},
     v1::{self, Consistency, JoinTokenCreate, ProjectCreate, QuotaSet, TokenRequest},
 };
-use scp_bench::process::{Process, free_ports, scpd_flags};
+use scp_bench::process::{cpu_time, free_ports, start_node};
 use scp_model::{KeypairId, Name, NodeId, ProjectId};
+use scp_servers::LoopbackNode;
 use uuid::Uuid;
 
 pub const NODES: usize = 3;
@@ -24,15 +20,11 @@ const TRIES: usize = 600;
 const PAUSE: Duration = Duration::from_millis(100);
 
 struct Node {
-    process: Process,
+    scpd: LoopbackNode,
     id: String,
-    arguments: Vec<String>,
-    log: PathBuf,
-    socket: PathBuf,
 }
 
 pub struct LoopbackCity {
-    scpd: PathBuf,
     nodes: Vec<Node>,
     mesh_addresses: Vec<std::net::SocketAddr>,
     api_ports: Vec<u16>,
@@ -47,11 +39,11 @@ pub struct LoopbackCity {
 
 impl LoopbackCity {
     pub async fn start(scpd: &Path, dir: &Path) -> Result<Self> {
-        fs::create_dir_all(dir)?;
         let ports = free_ports(2 * NODES)?;
         let mut nodes = Vec::new();
         for at in 0..NODES {
-            nodes.push(Node::start(scpd, dir, at, ports[at], ports[NODES + at])?);
+            let scpd = start_node(scpd, &dir.join(format!("n{at}")), at, ports[at], ports[NODES + at])?;
+            nodes.push(Node { scpd, id: String::new() });
         }
         for node in &nodes {
             node.wait().await?;
@@ -65,7 +57,6 @@ impl LoopbackCity {
         let https = https.with_token(&token);
         let mesh_addresses = ports[..NODES].iter().map(|port| ([127, 0, 0, 1], *port).into()).collect();
         let mut city = Self {
-            scpd: scpd.into(),
             nodes,
             mesh_addresses,
             api_ports: ports[NODES..].to_vec(),
@@ -99,7 +90,7 @@ impl LoopbackCity {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        bail!("the city does not get {NODES} voters\n{}", self.nodes[0].process.log_end())
+        bail!("the city does not get {NODES} voters\n{}", self.nodes[0].scpd.process.log_end())
     }
 
     pub fn token(&self) -> &str {
@@ -123,11 +114,11 @@ impl LoopbackCity {
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().map(|node| node.process.pid()).collect()
+        self.nodes.iter().map(|node| node.scpd.process.pid()).collect()
     }
 
     pub fn cpu(&self) -> Duration {
-        self.nodes.iter().map(|node| node.process.cpu()).sum()
+        self.nodes.iter().map(|node| cpu_time(&node.scpd.process)).sum()
     }
 
     /// Kills the leader, and returns its index.
@@ -137,7 +128,7 @@ impl LoopbackCity {
                 let stale = node.client()?.with_consistency(Consistency::Stale);
                 let Ok(v1::Status { leader: Some(leader), .. }) = stale.status().await else { continue };
                 if let Some(at) = self.nodes.iter().position(|node| node.id == leader) {
-                    self.nodes[at].process.kill();
+                    self.nodes[at].scpd.process.kill();
                     return Ok(at);
                 }
             }
@@ -148,17 +139,15 @@ impl LoopbackCity {
 
     /// Restarts a node, and waits until it serves requests.
     pub async fn restart(&mut self, at: usize) -> Result<()> {
-        let mut command = Command::new(&self.scpd);
-        let node = &mut self.nodes[at];
-        node.process = Process::spawn(command.args(&node.arguments), &node.log)?;
-        node.wait().await?;
+        self.nodes[at].scpd.restart()?;
+        self.nodes[at].wait().await?;
         for _ in 0..TRIES {
             if self.connect(at).await.is_ok() {
                 return Ok(());
             }
             tokio::time::sleep(PAUSE).await;
         }
-        bail!("a node that was started again is not there\n{}", self.nodes[at].process.log_end())
+        bail!("a node that was started again is not there\n{}", self.nodes[at].scpd.process.log_end())
     }
 
     /// Builds a keypair whose public key has 256 bytes.
@@ -185,19 +174,8 @@ pub fn value(id: Uuid) -> String {
 }
 
 impl Node {
-    fn start(scpd: &Path, dir: &Path, at: usize, mesh: u16, api: u16) -> Result<Self> {
-        let path = |name: String| dir.join(name);
-        let socket = path(format!("n{at}.sock"));
-        let arguments = scpd_flags(at, &path(format!("n{at}")), &socket, mesh, api);
-        let log = path(format!("n{at}.log"));
-        let mut command = Command::new(scpd);
-        command.args(&arguments).env("SCPD_LOG", "warn,openraft=error").env("NO_COLOR", "1");
-        let process = Process::spawn(&mut command, &log)?;
-        Ok(Self { process, id: String::new(), arguments, log, socket })
-    }
-
     fn client(&self) -> Result<Client> {
-        Ok(Client::unix(&self.socket)?)
+        Ok(Client::unix(&self.scpd.socket)?)
     }
 
     async fn wait(&self) -> Result<()> {
@@ -207,7 +185,7 @@ impl Node {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        bail!("scpd does not come up\n{}", self.process.log_end())
+        bail!("scpd does not come up\n{}", self.scpd.process.log_end())
     }
 }
 

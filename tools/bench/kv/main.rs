@@ -41,7 +41,7 @@ use etcd::Etcd;
 use load::{Run, median, report, run};
 use mimalloc::MiMalloc;
 use scp_api::{native::Asking, v1::KeypairCreate};
-use scp_bench::process::{Process, Syncs, spinner};
+use scp_bench::process::{Syncs, cpu_time, spinner};
 use serde_json::json;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -177,7 +177,7 @@ impl Both {
     }
 
     fn etcd_cpu(&self) -> Duration {
-        self.etcd.members.iter().map(Process::cpu).sum()
+        self.etcd.members.iter().map(cpu_time).sum()
     }
 
     async fn etcd_writes(&self, clients: usize) -> Result<Run> {

@@ -1,20 +1,19 @@
 //! One real `scpd` process under test.
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
-use rustix::process::Signal;
-use scp_bench::process::{Process, free_ports, memory_kib, scpd_flags};
+use scp_bench::process::{cpu_time, free_ports, memory_kib, start_node};
 use scp_client::{
     client::Client,
     local::LocalInit,
     v1::{Consistency, EventQuery},
 };
+use scp_servers::{LoopbackNode, Signal};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
@@ -25,12 +24,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// An `scpd` process, which is killed on drop.
-pub struct Scpd {
-    program: PathBuf,
-    dir: PathBuf,
-    arguments: Vec<String>,
-    child: Option<Process>,
-}
+pub struct Scpd(LoopbackNode);
 
 /// A process's resident memory, in MiB.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -43,11 +37,8 @@ pub struct Memory {
 impl Scpd {
     /// Starts `scpd`, and founds a city of one node.
     pub async fn found(program: &Path, dir: &Path) -> Result<Self> {
-        fs::create_dir_all(dir)?;
         let ports = free_ports(2)?;
-        let arguments = scpd_flags(0, &dir.join("data"), &dir.join("socket"), ports[0], ports[1]);
-        let mut node = Self { program: program.into(), dir: dir.into(), arguments, child: None };
-        node.start()?;
+        let mut node = Self(start_node(program, dir, 0, ports[0], ports[1])?);
         node.until(async |node| node.client().ok()?.local_status().await.ok()).await?;
         let order = LocalInit {
             city: "bench".into(),
@@ -61,39 +52,25 @@ impl Scpd {
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.join("data")
+        self.0.data_dir.clone()
     }
 
     pub fn client(&self) -> Result<Client> {
-        Ok(Client::unix(self.dir.join("socket"))?)
+        Ok(Client::unix(&self.0.socket)?)
     }
 
     pub fn start(&mut self) -> Result<()> {
-        // Remove the previous process's socket, which would suggest that the new one is listening.
-        match fs::remove_file(self.dir.join("socket")) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-            Ok(()) | Err(_) => {}
-        }
-        let mut command = Command::new(&self.program);
-        command.args(&self.arguments).env("SCPD_LOG", "warn,openraft=error").env("NO_COLOR", "1");
-        self.child = Some(Process::spawn(&mut command, &self.dir.join("log"))?);
-        Ok(())
-    }
-
-    fn pid(&self) -> Result<u32> {
-        Ok(self.child.as_ref().context("scpd runs")?.pid())
+        self.0.restart()
     }
 
     /// Stops the process gracefully, and waits for it to exit.
     pub fn stop(&mut self) -> Result<()> {
-        self.child.take().context("scpd runs")?.end(Signal::TERM)
+        self.0.process.end(Signal::TERM).map(drop)
     }
 
     /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill();
-        }
+        self.0.process.kill();
     }
 
     async fn until<T>(&mut self, look: impl AsyncFn(&Self) -> Option<T>) -> Result<T> {
@@ -102,25 +79,17 @@ impl Scpd {
             if let Some(seen) = look(self).await {
                 return Ok(seen);
             }
-            let ended = match &mut self.child {
-                Some(child) => child.try_wait()?,
-                None => bail!("scpd was not started"),
-            };
-            if let Some(status) = ended {
-                bail!("scpd ended ({status}):\n{}", self.log_end());
+            if let Some(status) = self.0.process.try_wait()? {
+                bail!("scpd ended ({status}):\n{}", self.0.process.log_end());
             }
             tokio::time::sleep(PAUSE).await;
         }
-        bail!("scpd does not come up within {PATIENCE:?}:\n{}", self.log_end())
-    }
-
-    fn log_end(&self) -> String {
-        self.child.as_ref().map(Process::log_end).unwrap_or_default()
+        bail!("scpd does not come up within {PATIENCE:?}:\n{}", self.0.process.log_end())
     }
 
     /// Waits until `/healthz` responds.
     pub async fn healthy(&mut self) -> Result<()> {
-        self.until(async |node| healthz(&node.dir.join("socket")).await.ok().filter(|ok| *ok).map(drop)).await
+        self.until(async |node| healthz(&node.0.socket).await.ok().filter(|ok| *ok).map(drop)).await
     }
 
     /// Waits until a linearizable read succeeds.
@@ -145,11 +114,11 @@ impl Scpd {
 
     /// CPU time since the last start.
     pub fn cpu(&self) -> Duration {
-        self.child.as_ref().map(Process::cpu).unwrap_or_default()
+        cpu_time(&self.0.process)
     }
 
     pub fn memory(&self) -> Result<Memory> {
-        let pid = self.pid()?;
+        let pid = self.0.process.pid();
         let mib =
             |field: &str| memory_kib(pid, field).map(|kib| kib as f64 / 1024.0).context("scpd has ended");
         Ok(Memory { rss: mib("VmRSS")?, anonymous: mib("RssAnon")?, file: mib("RssFile")? })
@@ -158,12 +127,6 @@ impl Scpd {
     pub fn bytes_on_disk(&self) -> Result<u64> {
         let files = fs::read_dir(self.data_dir().join("raft"))?;
         files.map(|file| Ok(file?.metadata()?.len())).sum()
-    }
-}
-
-impl Drop for Scpd {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

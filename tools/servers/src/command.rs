@@ -1,6 +1,10 @@
 //! Runs system tools and turns their failures into error messages.
 
-use std::process::{Command, Stdio};
+use std::{
+    fs::File,
+    path::Path,
+    process::{Child, Command, Stdio},
+};
 
 use anyhow::{Context, Result, bail};
 
@@ -29,4 +33,12 @@ pub fn output_of(shown: &str, command: &mut Command) -> Result<String> {
         bail!("{shown} failed ({}): {}", done.status, String::from_utf8_lossy(&done.stderr).trim());
     }
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+}
+
+/// Starts a daemon, which appends its output to `log`.
+pub(crate) fn spawn_logged(command: &mut Command, log: &Path) -> Result<Child> {
+    let file = File::options().create(true).append(true).open(log);
+    let file = file.with_context(|| format!("{} cannot be written", log.display()))?;
+    let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn();
+    child.with_context(|| format!("{} cannot be started", command.get_program().display()))
 }

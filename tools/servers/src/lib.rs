@@ -1,5 +1,5 @@
 //! Emulates several servers on one machine with Linux namespaces, for the demo, chaos and tests. [`City`] runs the platform
-//! on them.
+//! on them. [`LoopbackNode`] runs one `scpd` without them, and needs no root.
 //!
 //! ```text
 //!   network namespace scp-RUN-net            10.77.0.0/24, MTU 1500
@@ -39,6 +39,7 @@ mod clock;
 mod command;
 mod daemons;
 mod disk;
+mod loopback;
 pub mod mirror;
 mod outsider;
 mod parts;
@@ -53,6 +54,7 @@ pub use city::{Binaries, City, DATA_DIR, SOCKET, SOON};
 pub use clock::{now, pause, retry, wait_for, wait_until};
 pub use command::{output, output_of, run};
 pub use disk::drive;
+pub use loopback::{LoopbackNode, Process};
 pub use outsider::{Outsider, inside};
 pub use parts::Part;
 pub use processes::{VmProcess, vm_processes};

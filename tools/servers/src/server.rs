@@ -205,14 +205,7 @@ impl Server {
     /// process group, so our Ctrl-C does not reach it.
     pub fn spawn(&mut self, name: &str, command: &mut Command) -> Result<u32> {
         let path = self.disks.join(format!("{name}.log"));
-        let log = fs::File::options().create(true).append(true).open(&path);
-        let log = log.with_context(|| format!("{} cannot be written", path.display()))?;
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().context("the log cannot be shared")?)
-            .stderr(log)
-            .process_group(0)
-            .spawn()
+        let child = crate::command::spawn_logged(command.process_group(0), &path)
             .with_context(|| format!("{name} cannot be started on {}", self.name))?;
         let pid = child.id();
         self.children.push(child);

@@ -2,13 +2,12 @@
 
 use std::{
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::OnceLock,
-    time::Duration,
 };
 
 use scp_api::client::Client;
-use tokio::time::Instant;
+use scp_servers::LoopbackNode;
 
 use super::{PATIENCE, subnet::Subnet};
 
@@ -16,17 +15,7 @@ use super::{PATIENCE, subnet::Subnet};
 static SUBNET: OnceLock<Subnet> = OnceLock::new();
 
 /// A running `scpd`, which is stopped when the test ends, even by a failure.
-pub struct Scpd {
-    pub child: Child,
-    pub socket: PathBuf,
-}
-
-impl Drop for Scpd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
+pub struct Scpd(pub LoopbackNode);
 
 impl Scpd {
     /// Starts server `number` in `dir`, and waits until its local socket responds.
@@ -36,27 +25,18 @@ impl Scpd {
 
     /// Like `start`, with the given environment variables.
     pub async fn start_with(dir: &Path, number: u8, variables: &[(&str, &Path)]) -> Self {
-        let log = std::fs::File::options().create(true).append(true).open(dir.join("scpd.log"));
-        let listen = SUBNET.get_or_init(Subnet::claim).address(number).to_string();
-        let socket = dir.join("sock");
-        let mut command = Command::new(program());
-        command.arg("--data-dir").arg(dir.join("data")).arg("--socket").arg(&socket);
-        command.args(["--listen", &listen, "--name", &format!("n{number}"), "--accelerator", "none"]);
-        command.envs(variables.iter().copied());
-        command.arg("--log-json").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
-        let mut scpd = Self { child: command.spawn().expect("scpd starts"), socket };
-        let deadline = Instant::now() + PATIENCE;
-        while tokio::net::UnixStream::connect(&scpd.socket).await.is_err() {
-            assert!(Instant::now() < deadline, "scpd does not listen");
-            assert!(scpd.child.try_wait().expect("it can be asked").is_none(), "scpd exited immediately");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        scpd
+        let address = SUBNET.get_or_init(Subnet::claim).address(number).to_string();
+        let (mut command, dir) = (Command::new(program()), dir.to_owned());
+        command.arg("--log-json").envs(variables.iter().copied());
+        let start = move || LoopbackNode::start(command, &dir, &address, number.into());
+        Self(
+            tokio::task::spawn_blocking(start).await.expect("the start does not panic").expect("scpd starts"),
+        )
     }
 
     /// Returns a client that acts as the server's root.
     pub fn client(&self) -> Client {
-        Client::unix(&self.socket).expect("a client").with_deadline(PATIENCE)
+        Client::unix(&self.0.socket).expect("a client").with_deadline(PATIENCE)
     }
 }
 

@@ -128,6 +128,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-client",
             "scp-api",
             "scp-node",
+            "scp-servers",
         ],
     ),
     ("scp-acceptance", &["scp-servers"]),

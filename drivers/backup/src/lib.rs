@@ -18,4 +18,5 @@ pub mod repository;
 pub mod rest;
 pub mod restic;
 pub mod s3;
+pub mod scratch;
 pub mod vault;

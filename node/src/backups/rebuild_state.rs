@@ -5,20 +5,20 @@
 //! ```
 //! Nothing is written to the target. A bucket is read through its history, which includes what an intruder has deleted.
 
-use std::{fs, path::Path, pin::Pin};
+use std::{path::Path, pin::Pin};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use scp_backup::{
     engine::{self, Backup, Error, Listing, Reader, Repository, Target, Workspace},
     partner::export,
     s3::Bucket,
+    scratch::{self, Spool},
 };
 use scp_client::{
     input::recovery_code::{RecoveryCode, key_text},
     local::LocalRebuild,
     v1::{BackupTargetAddress, Time},
 };
-use scp_host::file::{ignore_missing, make_private_dir};
 use scp_keys::Custody;
 use scp_model::{
     Digest, Name, Timestamp,
@@ -27,7 +27,6 @@ use scp_model::{
     secret::key_of,
 };
 use scp_state::State;
-use tempfile::TempDir;
 use tokio::{io::AsyncRead, task::spawn_blocking};
 use tokio_util::io::SyncIoBridge;
 
@@ -54,11 +53,7 @@ pub struct FoundState {
     pub warnings: Vec<String>,
 }
 
-/// Fetched audit files, which are named by their positions in `names`.
-pub struct FetchedAudit {
-    directory: TempDir,
-    names: Vec<String>,
-}
+pub struct FetchedAudit(Spool);
 
 struct Search<'a> {
     daemon: &'a Daemon,
@@ -76,9 +71,7 @@ pub async fn read(
 ) -> Result<FoundState> {
     let code = request.recovery_code.parse::<RecoveryCode>().map_err(anyhow::Error::msg)?;
     let scratch = daemon.config.data_dir.join(SCRATCH);
-    ignore_missing(tokio::fs::remove_dir_all(&scratch).await)?;
-    make_private_dir(&scratch)?;
-    let temporary = TempDir::new_in(std::path::absolute(&scratch)?)?;
+    let temporary = scratch::reset(&scratch).await?;
     let workspace = Workspace::open(temporary.path(), temporary.path())?;
     let mut as_of = request.as_of.map(|it| it.0);
     let (location, credentials) = match &request.address {
@@ -261,7 +254,7 @@ impl Search<'_> {
 
     async fn fetch_audit(&mut self, backup: &Backup, scratch: &Path) -> Result<FetchedAudit> {
         self.step("Reading the audit log".into());
-        let (directory, mut names) = (TempDir::new_in(scratch)?, Vec::new());
+        let mut files = Spool::new(scratch)?;
         let listed = About::of(backup.manifest())?.audit;
         if listed.is_empty() {
             self.warnings
@@ -275,13 +268,12 @@ impl Search<'_> {
                     self.warnings.push(format!("the audit log has a gap: {error}"))
                 }
                 read => {
-                    let (file, bytes) = (directory.path().join(names.len().to_string()), read?);
-                    tokio::fs::write(file, bytes).await.context("the audit log cannot be stored")?;
-                    names.push(name);
+                    let bytes = read?;
+                    files.push(name, &bytes).await.context("the audit log cannot be stored")?;
                 }
             }
         }
-        Ok(FetchedAudit { directory, names })
+        Ok(FetchedAudit(files))
     }
 }
 
@@ -302,14 +294,8 @@ async fn read_state(reader: &Reader, snapshot: Digest) -> engine::Result<(State,
 impl FetchedAudit {
     pub async fn install(self, member: &Member) -> Result<()> {
         let archive = member.audit.clone().context("this server cannot open its audit log")?;
-        let (state, Self { directory, names }) = (member.proposer.published.state(), self);
-        let install = move || {
-            names.iter().enumerate().try_for_each(|(position, name)| {
-                let path = directory.path().join(position.to_string());
-                archive.install(&state, name, fs::read(&path)?)?;
-                fs::remove_file(path)
-            })
-        };
+        let state = member.proposer.published.state();
+        let install = move || self.0.drain(|name, bytes| archive.install(&state, name, bytes));
         Ok(spawn_blocking(install).await??)
     }
 }

@@ -14,6 +14,7 @@ use std::{
 
 use anyhow::{Result, bail};
 use futures::FutureExt;
+use scp_backup::engine::Workspace;
 use scp_model::{
     Name, ProjectId, Timestamp,
     backoff::Backoff,
@@ -95,7 +96,7 @@ impl BackupService {
             let is_used = state.backups.of_project(project).next().is_some();
             if !is_used {
                 let name = repository_name(Some(project)).to_string();
-                let _ = tokio::fs::remove_dir_all(self.backups.data_dir.join(WORKSPACE).join(name)).await;
+                let _ = Workspace::remove_cache(&self.backups.data_dir.join(WORKSPACE), &name).await;
             }
         }
     }

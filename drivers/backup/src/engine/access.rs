@@ -46,6 +46,11 @@ impl Workspace {
             initializing: Arc::default(),
         })
     }
+
+    /// Removes one repository's part of `cache`, whether or not the workspace is open.
+    pub async fn remove_cache(cache: &Path, repository: &str) -> io::Result<()> {
+        ignore_missing(tokio::fs::remove_dir_all(cache.join(repository)).await)
+    }
 }
 
 /// A location with its credentials. Creating it does not contact the target.

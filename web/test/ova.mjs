@@ -63,7 +63,7 @@ async function importFrom(admin, run, choose) {
 export async function importVm(admin) {
   const cwd = mkdtempSync(join(tmpdir(), "scp-console-"));
   const run = (script) =>
-    execFileSync("bash", ["-ec", script, "export", resolve("../cli/tests/inputs/files/ovf/vmware.ovf")], { cwd });
+    execFileSync("bash", ["-ec", script, "export", resolve("../formats/tests/packages/ovf/vmware.ovf")], { cwd });
   const choose = (...names) =>
     chooseFiles(
       admin,

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::city::FakeCity;
 
-const DESCRIPTOR: &str = include_str!("../../../cli/tests/inputs/files/ovf/vmware.ovf");
+const DESCRIPTOR: &str = include_str!("../../../formats/tests/packages/ovf/vmware.ovf");
 
 fn order(name: &str, second_mib: u64) -> Value {
     let vm =

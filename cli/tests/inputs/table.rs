@@ -97,6 +97,11 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
     scp_servers::mirror::start(&city.servers).unwrap();
     let folder = city.servers.run.dir.join("files");
     scp_servers::run(Command::new("cp").arg("-r").arg(format!("{HERE}/files")).arg(&folder)).unwrap();
+    std::fs::copy(
+        format!("{HERE}/../../../formats/tests/packages/ovf/vmware.ovf"),
+        folder.join("ovf/vmware.ovf"),
+    )
+    .unwrap();
     let mut differing = 0;
     for name in tables {
         let table = std::fs::read_to_string(format!("{HERE}/{name}.txt")).unwrap();

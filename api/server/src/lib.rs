@@ -6,6 +6,7 @@
 //!     route  validates all fields together, authorises, fills in ids, times, hashes       routes/
 //!       └──▶ Cluster::propose ─▶ wait until applied here ─▶ view of the result            view/
 //! ```
+//! `routes/` imports `operations/`, and both import `admission/`. Operations reach the routes only through `Handlers`.
 //!
 //! # Guarantees
 //! - The server decides nothing: `state::apply` accepts or rejects a command, once, on every node.
@@ -19,6 +20,7 @@
 
 #![allow(clippy::result_large_err, reason = "a problem is the rare path, and becomes an answer at once")]
 
+mod admission;
 mod assets;
 mod attempts;
 mod audit_visibility;

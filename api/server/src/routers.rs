@@ -11,14 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Bundle, Code, Door, Options, Server, Shared, Translation, assets, cities, countersign, frame, openapi,
-    operations, problem, routes, session,
+    operations::{self, workflow::Handlers},
+    problem, routes, session,
     staff::StaffLogins,
     upload,
     v1::{BODY_BYTES_MAX, Problem},
 };
 
 /// The routes of `/v1` without middleware, and their description.
-pub(crate) static V1: LazyLock<(Router<Server>, utoipa::openapi::OpenApi)> =
+static V1: LazyLock<(Router<Server>, utoipa::openapi::OpenApi)> =
     LazyLock::new(|| routes::all().split_for_parts());
 
 /// One node's API: a router for the network and one for the local socket, which share the same limits.
@@ -31,7 +32,9 @@ pub struct Api<T> {
 
 impl<T: Translation + Default> Api<T> {
     pub fn new(cluster: Arc<dyn Cluster>, options: Options) -> Self {
-        let shared = Arc::new(Shared::new(cluster, options, Box::new(T::default())));
+        let handlers =
+            Handlers { v1: |server| V1.0.clone().with_state(server.clone()), steps: routes::steps };
+        let shared = Arc::new(Shared::new(cluster, options, Box::new(T::default()), handlers));
         session::resume_logouts(&Server { shared: shared.clone(), door: Door::Local });
         Self { shared, console: None, translation: PhantomData }
     }

@@ -10,7 +10,7 @@ use crate::{
     event_cache::EventCache,
     exposure,
     meter::Meter,
-    operations::Runners,
+    operations::{Runners, workflow::Handlers},
     password::{PasswordCost, Passwords},
     providers, reader, session,
     signature_cache::SignatureCache,
@@ -79,6 +79,7 @@ impl Default for Options {
 pub struct Shared {
     pub cluster: Arc<dyn Cluster>,
     pub(crate) translation: Box<dyn Translation>,
+    pub(crate) handlers: Handlers,
     pub options: Options,
     pub(crate) passwords: Passwords,
     pub(crate) signatures: SignatureCache,
@@ -118,11 +119,17 @@ pub struct Server {
 }
 
 impl Shared {
-    pub fn new(cluster: Arc<dyn Cluster>, options: Options, translation: Box<dyn Translation>) -> Self {
+    pub(crate) fn new(
+        cluster: Arc<dyn Cluster>,
+        options: Options,
+        translation: Box<dyn Translation>,
+        handlers: Handlers,
+    ) -> Self {
         let places = |count| Arc::new(Semaphore::new(count));
         Self {
             cluster,
             translation,
+            handlers,
             passwords: Passwords::new(options.password_cost),
             signatures: SignatureCache::default(),
             throttle: Throttle::default(),

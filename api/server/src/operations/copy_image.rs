@@ -10,17 +10,16 @@ use scp_model::{
 };
 
 use super::{
-    Run,
+    Run, pull,
     restore::volume::{as_snapshot, can_fill},
 };
 use crate::{
+    admission::{
+        backup,
+        image::{About, action_for, copy_keeps_policy, firmware, readable_volume, worth_sending},
+    },
     authorize::Scope,
     call::Call,
-    routes::{
-        image::{About, action_for, copy_keeps_policy, firmware, readable_volume, worth_sending},
-        pull,
-        resource::backup,
-    },
     v1::Problem,
 };
 

@@ -29,7 +29,6 @@ use super::{POLL_INTERVAL, Run, job, run::Live};
 use crate::{
     call::Call,
     errors::internal,
-    routers,
     v1::{Node, Problem},
 };
 
@@ -48,7 +47,7 @@ pub struct Runner<'a> {
 /// Creates an API client whose requests are steps of `call`'s operation, and are refused once this attempt is
 /// cancelled or replaced.
 pub(super) fn client(run: &Run, call: Call) -> scp_workflow::Result<Client> {
-    let router = routers::V1.0.clone().with_state(run.call.server.clone());
+    let router = (run.call.server.shared.handlers.v1)(&run.call.server);
     Ok(Client::in_process(Arc::new(InProcess { router, call, live: run.live.clone() }))?)
 }
 

@@ -29,9 +29,9 @@ use tokio_util::io::ReaderStream;
 use super::{Run, files, run::persist};
 use crate::{
     Code,
+    admission::import::watched,
     authorize::{Action, Scope},
     call::Call,
-    routes::resource::database::import::watched,
     v1::Problem,
 };
 

@@ -23,6 +23,7 @@ mod host;
 pub(crate) mod job;
 pub(crate) mod point_in_time;
 mod project;
+mod pull;
 mod restart;
 pub mod restore;
 pub mod restore_database;

@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep};
 use super::{POLL_INTERVAL, Run};
 use crate::{
     Code,
+    admission::resource::Served,
     authorize::{Action, Scope},
     call::{Call, derived},
-    routes::resource::Served,
     v1::Problem,
 };
 

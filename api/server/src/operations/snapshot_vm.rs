@@ -18,10 +18,10 @@ use super::{
     restore::volume::{as_snapshot, can_fill},
 };
 use crate::{
-    routes::{
+    admission::{
+        backup,
         image::{About, copy_keeps_policy, worth_sending},
-        resource::backup,
-        vm_snapshot::may_snapshot,
+        may_snapshot,
     },
     v1::Problem,
 };

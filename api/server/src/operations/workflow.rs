@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
-use futures::FutureExt;
+use axum::{Router, response::Response};
+use futures::{FutureExt, future::BoxFuture};
 use scp_cluster::Cluster;
 use scp_model::{
     ImageId, Kind, Name, OperationId, ProjectId, Subject,
@@ -17,17 +17,26 @@ use tokio::time::sleep;
 
 use super::{Prefer, Run, host::Runner};
 use crate::{
+    Server,
     authorize::{Action, Scope},
     call::Call,
     errors::internal,
-    routers,
-    routes::{resource::app::revert, vm_import},
     v1::{OperationReport, Problem},
 };
 
 /// How long to wait for the encryption keys, which a restarted server gets from the other servers within
 /// seconds.
 const UNLOCKED_WITHIN_S: u32 = 120;
+
+pub(crate) type Steps<'a> = BoxFuture<'a, Result<Value, Problem>>;
+
+/// The calls from operations to the routes, which are a layer above them.
+pub(crate) struct Handlers {
+    /// The routes of `/v1`, without their middleware.
+    pub(crate) v1: fn(&Server) -> Router,
+    /// The steps of a kind that is defined beside its route; `None` for other kinds.
+    pub(crate) steps: for<'a> fn(&'a mut Run, &'a Workflow) -> Option<Steps<'a>>,
+}
 
 /// Encodes a value for an operation's record, encrypted with the project's key if there is one.
 pub async fn seal(
@@ -108,12 +117,13 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     if work.kind == scp_model::vault::VAULT_RESTORE_KIND {
         return super::restore::volume::from_vault(run, work).boxed().await;
     }
-    if work.kind == vm_import::KIND {
-        return Box::pin(vm_import::execute(run, work)).await;
+    let steps_of = run.call.server.shared.handlers.steps;
+    if let Some(steps) = steps_of(run, work) {
+        return steps.await;
     }
     let server = &run.call.server;
     if server.shared.translation.executes(&work.kind) {
-        let v1 = routers::V1.0.clone().with_state(server.clone());
+        let v1 = (server.shared.handlers.v1)(server);
         return server.shared.translation.execute(run, work, v1).await.map(|()| Value::Null);
     }
     if work.kind == scp_model::backup_target::RECOVERY_KIND {
@@ -121,9 +131,6 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     }
     if work.kind == scp_model::operation::DOWNLOAD_KIND {
         return super::download::steps(run, work).boxed().await;
-    }
-    if work.kind == revert::KIND {
-        return revert::steps(run, work).boxed().await;
     }
     if work.kind == scp_model::operation::UPGRADE_KIND {
         return Ok(super::city_upgrade::steps(run, work).boxed().await?);

@@ -33,7 +33,7 @@ mod processing;
 mod project;
 mod project_export;
 mod provider;
-pub(crate) mod pull;
+mod pull;
 mod residency;
 pub mod resource;
 mod session;
@@ -49,13 +49,17 @@ mod user;
 mod vault;
 mod vm;
 pub mod vm_control;
-pub(crate) mod vm_import;
-pub(crate) mod vm_snapshot;
+mod vm_import;
+mod vm_snapshot;
 
+use scp_model::operation::Workflow;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(crate) use self::batch::Many;
-use super::Server;
+use crate::{
+    Server,
+    operations::{Run, workflow::Steps},
+};
 
 pub(crate) fn all() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
@@ -67,6 +71,15 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(residency())
         .merge(trash::all())
         .merge(resource::all())
+}
+
+/// The steps of the operations that are defined beside their routes.
+pub(crate) fn steps<'a>(run: &'a mut Run, work: &'a Workflow) -> Option<Steps<'a>> {
+    match work.kind.as_str() {
+        vm_import::KIND => Some(Box::pin(vm_import::execute(run, work))),
+        resource::app::revert::KIND => Some(Box::pin(resource::app::revert::steps(run, work))),
+        _ => None,
+    }
 }
 
 /// Routes that execute many requests to the other routes.

@@ -25,9 +25,10 @@ use scp_state::apply::root_volume_id;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{image::action_for, resource, vm, vm_snapshot::may_snapshot};
+use super::{image::action_for, resource, vm};
 use crate::{
     Code,
+    admission::may_snapshot,
     authorize::{Action, Scope},
     body::Body,
     call::{Answer, Call, derived},

@@ -2,30 +2,23 @@
 
 use axum::extract::Path;
 use scp_model::{
-    Command, Name, OperationId, ProjectId, Subject, VmId,
+    Command, Name, OperationId, Subject, VmId,
     command::RevertVm,
     operation::{SnapshotVm, Work},
     vm::Vm,
-    vm_snapshot::SnapshotConsistency,
 };
 use scp_state::State;
 
 use super::resource::backup;
 use crate::{
+    admission::may_snapshot,
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
     operations::{self, Prefer},
     v1::{self, Problem},
+    view::backup_catalog::consistency,
 };
-
-pub(crate) fn consistency(consistency: SnapshotConsistency) -> v1::SnapshotConsistency {
-    match consistency {
-        SnapshotConsistency::Crash => v1::SnapshotConsistency::Crash,
-        SnapshotConsistency::FileSystem => v1::SnapshotConsistency::FileSystem,
-        SnapshotConsistency::Stopped => v1::SnapshotConsistency::Stopped,
-    }
-}
 
 fn view(state: &State, vm: VmId, name: &Name) -> Option<v1::VmSnapshot> {
     let parts = state.vm_snapshot(vm, name);
@@ -123,9 +116,4 @@ pub(crate) async fn revert_vm(
         .collect();
     super::resource::reverts::wait(&mut call, &volumes).await?;
     call.ok(&call.made(view(&call.state, vm, &snapshot))?)
-}
-
-pub(crate) fn may_snapshot(call: &Call, project: ProjectId) -> Result<(), Problem> {
-    let actions = [Action::VmManage, Action::ImageManage, Action::ResourceManage];
-    actions.into_iter().try_for_each(|action| call.may(action, Scope::Project(project)))
 }

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use scp_model::{
     Name, ProjectId, Subject,
     backup_target::{SavedKind, SavedObject, SavedStatus},
+    vm_snapshot::SnapshotConsistency,
 };
 use scp_state::{
     State,
@@ -12,6 +13,14 @@ use scp_state::{
 };
 
 use crate::v1;
+
+pub(crate) fn consistency(consistency: SnapshotConsistency) -> v1::SnapshotConsistency {
+    match consistency {
+        SnapshotConsistency::Crash => v1::SnapshotConsistency::Crash,
+        SnapshotConsistency::FileSystem => v1::SnapshotConsistency::FileSystem,
+        SnapshotConsistency::Stopped => v1::SnapshotConsistency::Stopped,
+    }
+}
 
 /// Lists services' backups. With `wanted`, lists the restore points of all objects of that name, including disks and the project.
 pub(crate) fn services(
@@ -85,6 +94,6 @@ fn point(point: &RestorePoint<'_>) -> v1::RestorePoint {
         size_bytes: entries().map(|it| it.backup.size_bytes).sum(),
         data_bytes: entries().map(|it| it.backup.data_bytes).sum(),
         added_bytes: entries().map(|it| it.added_bytes).sum(),
-        consistency: point.entry.backup.consistency.map(crate::routes::vm_snapshot::consistency),
+        consistency: point.entry.backup.consistency.map(consistency),
     }
 }

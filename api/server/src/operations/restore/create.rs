@@ -24,11 +24,11 @@ use super::{
 };
 use crate::{
     Code,
+    admission::{image::data_keeps_policy, resource::Made},
     call::{Call, derived},
     errors::internal,
     naming::Asked,
     operations::Run,
-    routes::{image::data_keeps_policy, resource::Made},
     v1::Problem,
 };
 

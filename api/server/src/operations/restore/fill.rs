@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{
     Code,
+    admission::may_mount_foreign,
     call::Call,
     operations::Run,
-    routes::resource::may_mount_foreign,
     v1::{Problem, Time},
 };
 

@@ -27,12 +27,12 @@ use tokio_util::io::StreamReader;
 use super::data::{HEAD_WITHIN, check_space, fill_from, renew, restores, unreadable};
 use crate::{
     Code,
+    admission::{
+        backup,
+        image::{About, worth_sending},
+    },
     authorize::{Action, Scope},
     operations::{Run, host, run::STALLED_AFTER, runner::DEBOUNCE, workflow},
-    routes::{
-        image::{About, worth_sending},
-        resource::backup,
-    },
     v1::{self, Problem},
 };
 

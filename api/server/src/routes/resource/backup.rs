@@ -14,12 +14,12 @@ use scp_state::State;
 
 use super::{Look, Served, reference, scope, shown_again, shown_as};
 use crate::{
+    admission::backup::is_readable,
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     operations::{Prefer, restore::volume::SCHEDULE_RESTORE_KIND, workflow},
-    routes::image::data_keeps_policy,
     v1::{self, Problem},
     view::{self, node_reference},
 };
@@ -273,16 +273,6 @@ pub(crate) async fn restore_scheduled_backup(
     )
 }
 
-/// Whether the caller may read a backup. One folder can hold backups of several projects. If the project is
-/// unknown, because it was deleted or belonged to a lost city, only administrators may, since they alone may
-/// read every project's data.
-fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
-    match call.state.tenancy.projects.contains_key(&saved.project) {
-        true => Some(saved.project) == project,
-        false => call.allowed(Action::ResourceRead, Scope::City),
-    }
-}
-
 fn shown(saved: &SavedVolume, all: &[SavedVolume]) -> v1::Backup {
     // `all` is sorted by time, the newest first.
     let of_same_time =
@@ -290,7 +280,7 @@ fn shown(saved: &SavedVolume, all: &[SavedVolume]) -> v1::Backup {
     v1::Backup {
         set: saved.set.map(|set| v1::BackupSet {
             vm: set.vm.to_string(),
-            consistency: crate::routes::vm_snapshot::consistency(set.consistency),
+            consistency: view::backup_catalog::consistency(set.consistency),
             complete: of_same_time.filter(|it| it.fits(saved)).count() as u64 == set.disks,
         }),
         id: saved.id.to_string(),
@@ -310,47 +300,4 @@ pub(crate) fn resolve(call: &Call, text: &str, project: Option<&str>) -> Result<
         schedule: schedule.id,
         backup: id.parse().map_err(|_| Problem::not_found("backup", text))?,
     })
-}
-
-/// Refuses a restore into `project` that would take another project's data out of its policy.
-pub(crate) fn keeps_policy(call: &Call, saved: &SavedVolume, project: ProjectId) -> Result<(), Problem> {
-    let volume = Subject::Resource(ResourceKey { kind: Kind::Volume, id: saved.volume });
-    let exists = call.state.project_of(volume) == Some(saved.project);
-    data_keeps_policy(call, if exists { volume } else { Subject::Project(saved.project) }, project)
-}
-
-/// Refuses a backup that no image can hold, before it is read.
-pub(crate) fn fits_image(saved: &SavedVolume) -> Result<(), Problem> {
-    if saved.size_bytes <= scp_model::image::IMAGE_BYTES_MAX {
-        return Ok(());
-    }
-    let name = &saved.name;
-    Err(Problem::new(
-        crate::Code::TooLarge,
-        format!("the backup of volume {name} cannot be restored as an image"),
-    )
-    .reason("an image has at most 1 TiB")
-    .remedy(format!(
-        "Restore it into a new volume, with the same other options: scpctl backup restore {name} --volumes"
-    )))
-}
-
-pub(crate) struct Found {
-    pub backup: SavedVolume,
-    /// The backups that were taken at the same instant, itself included. Empty if it belongs to no set.
-    pub set: Vec<SavedVolume>,
-}
-
-/// Finds a backup in order to read it, which is audited.
-pub(crate) async fn find(call: &Call, reference: BackupReference) -> Result<Found, Problem> {
-    let schedule = call.find_resource(Kind::BackupSchedule, &reference.schedule.to_string(), None)?;
-    call.may(Action::ResourceManage, scope(schedule.project))?;
-    let mut saved = call.cluster().backups(schedule.id).await?;
-    saved.retain(|saved| is_readable(call, schedule.project, saved));
-    let found = saved.iter().find(|saved| saved.id == reference.backup).cloned();
-    let found = found
-        .ok_or_else(|| Problem::not_found("backup", &format!("{}:{}", schedule.name, reference.backup)))?;
-    call.look(Access::Content, Subject::Resource(schedule.key())).await?;
-    saved.retain(|saved| saved.fits(&found));
-    Ok(Found { backup: found, set: saved })
 }

@@ -36,6 +36,7 @@ use scp_state::{
 
 use super::{Look, Made, Served, external::ranges, reference, scope};
 use crate::{
+    admission::import::watched,
     authorize::Action,
     body::Params,
     call::{Answer, Call},
@@ -354,7 +355,7 @@ pub(crate) async fn connect(
         (Subject::Resource(database.key()), query.import && call.state.level >= Level::FOURTH);
     call.look(if is_import { Access::DatabaseImport } else { Access::DatabaseConnection }, subject).await?;
     let connection = call.cluster().connect_database(database.id).await?;
-    let connection = if is_import { import::watched(call.clone(), subject, connection) } else { connection };
+    let connection = if is_import { watched(call.clone(), subject, connection) } else { connection };
     Ok(console::relayed(&call, connection, admitted))
 }
 

@@ -10,7 +10,6 @@ pub(crate) mod database;
 mod egress;
 mod explain;
 mod external;
-mod find;
 mod group_rules;
 mod iscsi;
 mod load_balancer;
@@ -31,18 +30,15 @@ use axum::{
     routing::{get, patch},
 };
 use scp_model::{
-    Command, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId,
+    Command, Kind, ResourceId, ResourceKey, Subject, VmId,
     command::{ChangeResource, CreateResource, DeleteResource},
     network::spec::FloatingIp,
-    resource::{Of, Resource, Spec},
+    resource::Resource,
     vm::Vm,
 };
 use scp_state::State;
-use serde::de::DeserializeOwned;
-use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-pub(crate) use self::volume::may_mount_foreign;
 pub use self::{
     group_rules::{loose_range, parse_rule, rule_view},
     network_settings::mac_text,
@@ -52,117 +48,20 @@ pub(super) use self::{
     steps::{change_as_step, create_as_step},
     volume::vm_disk,
 };
+pub(super) use crate::admission::resource::actions;
+pub use crate::admission::resource::{Look, Made, Served};
 use crate::{
     Server,
-    authorize::{Action, Scope},
+    admission::resource::scope,
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     labels::{self, Labelled},
     operations::point_in_time,
     page::{ByProject, Filter, NoPhase},
-    v1::{self, NewResource, Problem, ResourceKind},
+    v1::{self, Problem, ResourceKind},
     view::{annotations_of, labels_of, project_reference},
 };
-
-/// A kind of resource, as the API serves it.
-pub trait Served: Of + Clone + Send + Sync {
-    type View: ResourceKind<Create = Self::Create, Change = Self::Change> + ToSchema + Send;
-    type Create: DeserializeOwned + ToSchema + Send;
-    type Change: DeserializeOwned + ToSchema + Send;
-
-    fn view(&self, state: &State, resource: &Resource) -> Self::View;
-
-    /// Adds what the state does not hold to the view of a single resource.
-    fn complete(
-        _call: &Call,
-        _resource: &Resource,
-        _view: &mut Self::View,
-    ) -> impl Future<Output = ()> + Send {
-        async {}
-    }
-
-    /// Like [`Self::complete`], for a page of a list.
-    fn complete_page(
-        _call: &Call,
-        _page: &mut [v1::Resource<Self::View>],
-    ) -> impl Future<Output = ()> + Send {
-        async {}
-    }
-
-    /// The spec after the change.
-    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
-
-    /// Applies a change, for a kind whose change depends on the resource's ID.
-    fn changed_by_id(
-        &self,
-        _id: ResourceId,
-        look: &Look<'_>,
-        body: &Self::Change,
-        invalid: &mut Invalid,
-    ) -> Option<Spec> {
-        self.changed(look, body, invalid)
-    }
-
-    /// Whether the answer to a change waits for a volume's revert.
-    fn is_revert(_body: &Self::Change) -> bool {
-        false
-    }
-
-    /// Refuses a change that the state would accept, but that destroys data by mistake.
-    fn is_safe_change(
-        &self,
-        _state: &State,
-        _resource: &Resource,
-        _after: &Self,
-        _body: &Self::Change,
-    ) -> Result<(), Problem> {
-        Ok(())
-    }
-
-    /// Checks the permissions that a change needs beyond the right to manage this kind. `after` is `None` for
-    /// a deletion.
-    fn may_become(&self, _call: &Call, _after: Option<&Self>) -> Result<(), Problem> {
-        Ok(())
-    }
-}
-
-/// A kind that is created from the request alone.
-pub trait Made: Served {
-    fn head(body: &Self::Create) -> NewResource<'_>;
-
-    /// The requested spec. Invalid fields are added to `invalid`, and `None` is returned.
-    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
-
-    /// Refuses a creation that would fail for a reason that the state does not hold.
-    fn check_creation(&self, _call: &Call) -> impl Future<Output = Result<(), Problem>> + Send {
-        async { Ok(()) }
-    }
-
-    /// Checks the permissions that creation needs beyond the right to manage this kind.
-    fn may_be_made(&self, _call: &Call) -> Result<(), Problem> {
-        Ok(())
-    }
-}
-
-/// Resolves the names in a request to objects of the same project, or of the city.
-pub struct Look<'a> {
-    pub state: &'a State,
-    pub project: Option<ProjectId>,
-}
-
-impl Look<'_> {
-    pub fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, Unusable> {
-        let of_city = || self.state.find_resource(kind, None, text);
-        let found = self.state.find_resource(kind, self.project, text).or_else(of_city);
-        found.map(|found| found.id).ok_or_else(|| Unusable::missing(kind.word(), text))
-    }
-
-    pub(crate) fn find_vm(&self, text: &str) -> Result<VmId, Unusable> {
-        let vm = self.project.and_then(|project| self.state.find_vm(project, text));
-        vm.map(|vm| vm.id).ok_or_else(|| Unusable::missing("vm", text))
-    }
-}
 
 /// The routes of all resource kinds, with their OpenAPI descriptions.
 pub(super) fn all() -> OpenApiRouter<Server> {
@@ -282,21 +181,6 @@ fn routes_of<T: Made>() -> Router<Server> {
     Router::new()
         .route(&path, get(list::<T>).post(create::<T>))
         .route(&format!("{path}/{{name}}"), patch(change::<T>).get(show::<T>).delete(delete::<T>))
-}
-
-/// The permissions needed to see and to change a kind.
-pub(super) fn actions(kind: Kind) -> (Action, Action) {
-    match (kind, kind.about().is_of_city) {
-        // Webhook URLs are secrets, and warnings name tenants' resources.
-        (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
-        (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
-        (_, true) => (Action::CityResourceRead, Action::CityResourceManage),
-        (_, false) => (Action::ResourceRead, Action::ResourceManage),
-    }
-}
-
-fn scope(project: Option<ProjectId>) -> Scope {
-    project.map_or(Scope::City, Scope::Project)
 }
 
 fn shown_as<T: Served>(state: &State, resource: &Resource) -> Option<v1::Resource<T::View>> {

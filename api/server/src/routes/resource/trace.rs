@@ -17,8 +17,9 @@ use scp_state::{
     resources::trace::{End, NoWay, Trace},
 };
 
-use super::{Look, find::floating_at, port::rule_shown, reference, vm_reference};
+use super::{Look, port::rule_shown, reference, vm_reference};
 use crate::{
+    admission::resource::floating_at,
     authorize::{Action, Scope},
     body::Params,
     call::{Answer, Call},

@@ -16,6 +16,7 @@ use scp_state::State;
 
 use super::{Look, Made, Served, reference, scope, shown_again, vm_reference};
 use crate::{
+    admission::may_mount_foreign,
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
@@ -168,14 +169,6 @@ const fn format_name(format: ReplicaFormat) -> &'static str {
         ReplicaFormat::Plain => "plain",
         ReplicaFormat::Encrypted => "encrypted",
     }
-}
-
-/// Checks the permission to use a file system from elsewhere as a share. A server's kernel mounts it, and a
-/// crafted file system can attack the kernel.
-pub(crate) fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
-    call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
-        problem.remedy("Ask an operator: a share's contents come from an image or a backup only with an operator's consent.")
-    })
 }
 
 fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {

@@ -1,0 +1,64 @@
+//! Checks who may read a schedule's backup, and where it may be restored.
+
+use scp_cluster::SavedVolume;
+use scp_model::{Kind, ProjectId, ResourceKey, Subject, command::Access, operation::BackupReference};
+
+use super::{image::data_keeps_policy, resource::scope};
+use crate::{
+    authorize::{Action, Scope},
+    call::Call,
+    v1::Problem,
+};
+
+/// Whether the caller may read a backup. One folder can hold backups of several projects. If the project is
+/// unknown, because it was deleted or belonged to a lost city, only administrators may, since they alone may
+/// read every project's data.
+pub(crate) fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
+    match call.state.tenancy.projects.contains_key(&saved.project) {
+        true => Some(saved.project) == project,
+        false => call.allowed(Action::ResourceRead, Scope::City),
+    }
+}
+
+/// Refuses a restore into `project` that would take another project's data out of its policy.
+pub(crate) fn keeps_policy(call: &Call, saved: &SavedVolume, project: ProjectId) -> Result<(), Problem> {
+    let volume = Subject::Resource(ResourceKey { kind: Kind::Volume, id: saved.volume });
+    let exists = call.state.project_of(volume) == Some(saved.project);
+    data_keeps_policy(call, if exists { volume } else { Subject::Project(saved.project) }, project)
+}
+
+/// Refuses a backup that no image can hold, before it is read.
+pub(crate) fn fits_image(saved: &SavedVolume) -> Result<(), Problem> {
+    if saved.size_bytes <= scp_model::image::IMAGE_BYTES_MAX {
+        return Ok(());
+    }
+    let name = &saved.name;
+    Err(Problem::new(
+        crate::Code::TooLarge,
+        format!("the backup of volume {name} cannot be restored as an image"),
+    )
+    .reason("an image has at most 1 TiB")
+    .remedy(format!(
+        "Restore it into a new volume, with the same other options: scpctl backup restore {name} --volumes"
+    )))
+}
+
+pub(crate) struct Found {
+    pub backup: SavedVolume,
+    /// The backups that were taken at the same instant, itself included. Empty if it belongs to no set.
+    pub set: Vec<SavedVolume>,
+}
+
+/// Finds a backup in order to read it, which is audited.
+pub(crate) async fn find(call: &Call, reference: BackupReference) -> Result<Found, Problem> {
+    let schedule = call.find_resource(Kind::BackupSchedule, &reference.schedule.to_string(), None)?;
+    call.may(Action::ResourceManage, scope(schedule.project))?;
+    let mut saved = call.cluster().backups(schedule.id).await?;
+    saved.retain(|saved| is_readable(call, schedule.project, saved));
+    let found = saved.iter().find(|saved| saved.id == reference.backup).cloned();
+    let found = found
+        .ok_or_else(|| Problem::not_found("backup", &format!("{}:{}", schedule.name, reference.backup)))?;
+    call.look(Access::Content, Subject::Resource(schedule.key())).await?;
+    saved.retain(|saved| saved.fits(&found));
+    Ok(Found { backup: found, set: saved })
+}

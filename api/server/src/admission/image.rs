@@ -1,0 +1,155 @@
+//! Checks a new image before its data is read: permission, name, quota, residency and firmware.
+
+use scp_model::{
+    Command, ImageId, Kind, Level, ProjectId, ResourceId, Subject, Unit,
+    command::{CreateImage, ImageChange, RegisterImage},
+    explain::Obstacle,
+    holding::Holding,
+    image::{Firmware, ImageContent, Pending, Visibility},
+    node::Node,
+    resource::Resource,
+};
+use scp_state::{NameScope, feasibility};
+
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    call::Call,
+    v1::Problem,
+};
+
+/// An image's metadata, known before its data arrives.
+pub struct About {
+    pub id: ImageId,
+    pub project: ProjectId,
+    pub name: scp_model::Name,
+    pub visibility: Visibility,
+}
+
+impl About {
+    /// Returns the command that creates an image from a snapshot stored in a volume's replicas.
+    pub fn claim(self, volume: ResourceId, snapshot: ImageId) -> Command {
+        let Self { id, project, name, visibility } = self;
+        let (pending, changes) = (Pending::InReplicas, vec![ImageChange::Snapshot { volume, id: snapshot }]);
+        Command::RegisterImage(Box::new(RegisterImage { id, project, name, visibility, pending, changes }))
+    }
+
+    pub fn create(self, content: ImageContent, held_by: scp_model::NodeId) -> CreateImage {
+        let Self { id, project, name, visibility } = self;
+        CreateImage {
+            id,
+            project,
+            name,
+            visibility,
+            content,
+            held_by,
+            firmware: Default::default(),
+            origin: None,
+        }
+    }
+}
+
+/// The permission needed to change or delete an image.
+pub fn action_for(visibility: Visibility) -> Action {
+    match visibility {
+        Visibility::Public => Action::ImagePublish,
+        Visibility::Private => Action::ImageManage,
+    }
+}
+
+/// The firmware that boots VMs from an image, and why they would not boot.
+pub(crate) fn firmware(
+    asked: Option<Firmware>,
+    found: Option<Result<Firmware, String>>,
+    level: Level,
+) -> (Firmware, Option<String>) {
+    match (asked, found) {
+        (None, Some(Ok(Firmware::Uefi))) if level < Level::RESOURCES => {
+            let why = "it starts by UEFI only, which VMs do once all servers are upgraded: add it again then";
+            (Firmware::Bios, Some(why.into()))
+        }
+        (Some(Firmware::Bios), Some(Ok(Firmware::Uefi))) => {
+            (Firmware::Bios, Some("it starts by UEFI only, and not by BIOS".into()))
+        }
+        (asked, Some(Ok(found))) => (asked.unwrap_or(found), None),
+        (asked, Some(Err(why))) => (asked.unwrap_or_default(), Some(why)),
+        (asked, None) => (asked.unwrap_or_default(), None),
+    }
+}
+
+/// Finds a volume that the caller may copy to this node.
+pub(crate) fn readable_volume(call: &Call, name: &str, project: Option<&str>) -> Result<ResourceId, Problem> {
+    let volume = call.find_resource(Kind::Volume, name, project)?;
+    volume_may_be_here(call, volume)?;
+    call.may(Action::ResourceManage, volume.project.map_or(Scope::City, Scope::Project))?;
+    Ok(volume.id)
+}
+
+/// Refuses early what would be refused anyway, before gigabytes are sent. `apply` makes the final decision.
+pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(), Problem> {
+    let Some(project) = call.state.tenancy.projects.get(&about.project) else {
+        return Err(Problem::not_found("project", &about.project.to_string()));
+    };
+    may_be_here(call, about)?;
+    if call.state.derived.names.contains_key(&(NameScope::Images(project.id), about.name.clone())) {
+        let (kind, name) = ("image".to_owned(), about.name.to_string());
+        return Err(scp_model::Rejection::NameTaken { kind, name }.into());
+    }
+    let (used, limit) = (call.state.usage_of(project.id).images, project.quota.images);
+    if used + images > limit {
+        let resource = scp_model::rejection::QuotaResource::Images;
+        return Err(scp_model::Rejection::QuotaExceeded { resource, limit, used, asked: images }.into());
+    }
+    Ok(())
+}
+
+/// Checks that the data may be on this node, which receives it first.
+pub fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
+    let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
+    let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
+    refuse_here(ban, format!("image {}", about.name), node)
+}
+
+/// Checks that a volume's data may be on this node, including the data of its image, which a copy also
+/// contains.
+pub fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem> {
+    let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
+    let ban = feasibility::ban(&call.state, Holding::VolumeBackup(volume.id), node);
+    refuse_here(ban, format!("a copy of volume {}", volume.name), node)
+}
+
+/// Refuses a snapshot or copy of a volume that would take another project's data out of its policy.
+pub fn copy_keeps_policy(call: &Call, volume: ResourceId, project: ProjectId) -> Result<(), Problem> {
+    data_keeps_policy(call, Unit::Replica(volume).subject(), project)
+}
+
+/// Like [`copy_keeps_policy`], for a volume whose data comes from any object or project.
+pub(crate) fn data_keeps_policy(call: &Call, source: Subject, project: ProjectId) -> Result<(), Problem> {
+    let Some(owner) = call.state.stricter_owner(source, project) else { return Ok(()) };
+    let detail =
+        "the volume has data of another project, and a copy would not be under that project's policy";
+    Err(Problem::new(Code::DataForbidden, detail).remedy(format!(
+        "An administrator can give this project the same classes and clauses. To see them: scpctl project policy {owner}"
+    )))
+}
+
+fn refuse_here(ban: Option<Obstacle>, what: String, node: &Node) -> Result<(), Problem> {
+    let Some(Obstacle::Residency { country, forbidden }) = ban else { return Ok(()) };
+    let node = node.profile.name.clone();
+    let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });
+    Err(refused
+        .remedy("Ask a node where it may be: repeat it with --node ADDRESS; for addresses: scpctl node list"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_for_uefi_is_taken_by_a_city_that_is_being_upgraded_with_a_remark() {
+        let found = || Some(Ok(Firmware::Uefi));
+        assert_eq!(firmware(None, found(), Level::RESOURCES), (Firmware::Uefi, None));
+        let (firmware, obstacle) = firmware(None, found(), Level::FIRST);
+        assert!(firmware == Firmware::Bios && obstacle.is_some_and(|why| why.contains("upgraded")));
+    }
+}

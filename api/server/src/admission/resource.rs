@@ -1,0 +1,182 @@
+//! The interface of a resource kind, its permissions, and the lookup of a resource that a request names.
+
+use std::{net::Ipv4Addr, str::FromStr};
+
+use scp_model::{
+    Kind, ProjectId, ResourceId, ResourceKey, VmId,
+    network::spec::FloatingIp,
+    resource::{Of, Resource, Spec},
+};
+use scp_state::State;
+use serde::de::DeserializeOwned;
+use utoipa::ToSchema;
+
+use crate::{
+    authorize::{Action, Scope},
+    call::Call,
+    invalid::{Invalid, Unusable},
+    problem::{Code, shown},
+    v1::{self, NewResource, Problem, ResourceKind},
+};
+
+/// A kind of resource, as the API serves it.
+pub trait Served: Of + Clone + Send + Sync {
+    type View: ResourceKind<Create = Self::Create, Change = Self::Change> + ToSchema + Send;
+    type Create: DeserializeOwned + ToSchema + Send;
+    type Change: DeserializeOwned + ToSchema + Send;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View;
+
+    /// Adds what the state does not hold to the view of a single resource.
+    fn complete(
+        _call: &Call,
+        _resource: &Resource,
+        _view: &mut Self::View,
+    ) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Like [`Self::complete`], for a page of a list.
+    fn complete_page(
+        _call: &Call,
+        _page: &mut [v1::Resource<Self::View>],
+    ) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// The spec after the change.
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// Applies a change, for a kind whose change depends on the resource's ID.
+    fn changed_by_id(
+        &self,
+        _id: ResourceId,
+        look: &Look<'_>,
+        body: &Self::Change,
+        invalid: &mut Invalid,
+    ) -> Option<Spec> {
+        self.changed(look, body, invalid)
+    }
+
+    /// Whether the answer to a change waits for a volume's revert.
+    fn is_revert(_body: &Self::Change) -> bool {
+        false
+    }
+
+    /// Refuses a change that the state would accept, but that destroys data by mistake.
+    fn is_safe_change(
+        &self,
+        _state: &State,
+        _resource: &Resource,
+        _after: &Self,
+        _body: &Self::Change,
+    ) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// Checks the permissions that a change needs beyond the right to manage this kind. `after` is `None` for
+    /// a deletion.
+    fn may_become(&self, _call: &Call, _after: Option<&Self>) -> Result<(), Problem> {
+        Ok(())
+    }
+}
+
+/// A kind that is created from the request alone.
+pub trait Made: Served {
+    fn head(body: &Self::Create) -> NewResource<'_>;
+
+    /// The requested spec. Invalid fields are added to `invalid`, and `None` is returned.
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// Refuses a creation that would fail for a reason that the state does not hold.
+    fn check_creation(&self, _call: &Call) -> impl Future<Output = Result<(), Problem>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Checks the permissions that creation needs beyond the right to manage this kind.
+    fn may_be_made(&self, _call: &Call) -> Result<(), Problem> {
+        Ok(())
+    }
+}
+
+/// Resolves the names in a request to objects of the same project, or of the city.
+pub struct Look<'a> {
+    pub state: &'a State,
+    pub project: Option<ProjectId>,
+}
+
+impl Look<'_> {
+    pub fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, Unusable> {
+        let of_city = || self.state.find_resource(kind, None, text);
+        let found = self.state.find_resource(kind, self.project, text).or_else(of_city);
+        found.map(|found| found.id).ok_or_else(|| Unusable::missing(kind.word(), text))
+    }
+
+    pub(crate) fn find_vm(&self, text: &str) -> Result<VmId, Unusable> {
+        let vm = self.project.and_then(|project| self.state.find_vm(project, text));
+        vm.map(|vm| vm.id).ok_or_else(|| Unusable::missing("vm", text))
+    }
+}
+
+/// The permissions needed to see and to change a kind.
+pub(crate) fn actions(kind: Kind) -> (Action, Action) {
+    match (kind, kind.about().is_of_city) {
+        // Webhook URLs are secrets, and warnings name tenants' resources.
+        (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
+        (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
+        (_, true) => (Action::CityResourceRead, Action::CityResourceManage),
+        (_, false) => (Action::ResourceRead, Action::ResourceManage),
+    }
+}
+
+pub(crate) fn scope(project: Option<ProjectId>) -> Scope {
+    project.map_or(Scope::City, Scope::Project)
+}
+
+impl Call {
+    /// Finds a resource among those that the caller may see.
+    pub fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
+        let (read, _) = actions(kind);
+        // Ignore the project for city-wide kinds, because clients send their context's project with every
+        // name.
+        let project = project.filter(|_| !kind.about().is_of_city);
+        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let visible = |it: &&Resource| {
+            !it.is_trashed()
+                && self.allowed(read, scope(it.project))
+                && within.is_none_or(|project| it.project == Some(project))
+        };
+        let by_id = ResourceId::from_str(text)
+            .ok()
+            .and_then(|id| self.state.resources.get(&ResourceKey { kind, id }));
+        if let Some(found) = by_id.map(|found| &**found).filter(visible) {
+            return Ok(found);
+        }
+        let owners: Vec<Option<ProjectId>> = match (kind.about().is_of_city, within) {
+            (true, _) => vec![None],
+            (false, Some(project)) => vec![Some(project)],
+            (false, None) => self.projects(read).into_iter().map(Some).collect(),
+        };
+        let named = owners.iter().filter_map(|owner| self.state.find_resource(kind, *owner, text));
+        let mut found: Vec<&Resource> = named.filter(visible).collect();
+        if found.is_empty() && kind == Kind::FloatingIp {
+            found.extend(floating_at(&self.state, text).map(|(it, _)| it).filter(visible));
+        }
+        match found[..] {
+            [] => Err(Problem::not_found(kind.word(), text)),
+            [found] => Ok(found),
+            [_, _, ..] => {
+                let word = kind.word().replace('_', " ");
+                let what = format!("{} projects have a {word} {}", found.len(), shown(text));
+                Err(Problem::new(Code::Ambiguous, what)
+                    .remedy("Name the project (scpctl --project PROJECT), or give the id."))
+            }
+        }
+    }
+}
+
+/// Finds a floating IP by its address, which is how people remember it.
+pub(crate) fn floating_at<'a>(state: &'a State, text: &str) -> Option<(&'a Resource, &'a FloatingIp)> {
+    let address: Ipv4Addr = text.parse().ok()?;
+    state.each::<FloatingIp>().find(|(_, floating)| floating.address == Some(address))
+}

@@ -127,7 +127,8 @@ impl Core {
         let mut again = Vec::new();
         for (ticket, request) in self.requests.iter_mut().rev().filter(|(_, request)| request.is_begun) {
             if let Some(range) = request.command.changes() {
-                let left = covered.iter().fold(vec![range], |left, newer| {
+                let overlapping = covered.iter().filter(|newer| newer.overlaps(range));
+                let left = overlapping.fold(vec![range], |left, newer| {
                     left.into_iter().flat_map(|part| part.without(*newer)).collect()
                 });
                 parts.extend(left.into_iter().map(|part| (*ticket, request.command.within(part))));

@@ -105,7 +105,7 @@ pub(crate) async fn restore_obstacle(
 }
 
 fn refused(from: &Restore, catalog: &Catalog, why: Refusal) -> io::Error {
-    match explain(from.to, catalog, why) {
+    match explain(from.to.or(from.aside), catalog, why) {
         Ok((why, nearest)) => io::Error::other(format!(
             "{REFUSED}: {why}. Delete this database, and restore the nearest moment: scpctl db restore {} --to {nearest}",
             from.of
@@ -221,5 +221,10 @@ mod tests {
         let catalog = Catalog { names: [super::super::catalog::name("log", minute(20), 7) + "-a"].into() };
         let waits = |to, now| may_yet_be_archived(minute(to), &catalog, minute(now));
         assert_eq!([waits(10, 21), waits(10, 24), waits(23, 24)], [true, false, true]);
+
+        let (of, (secret, encryption, period)) = (ResourceId::from_u128(1), Default::default());
+        let aside = Restore { of, secret, to: None, aside: Some(now()), encryption, period };
+        let error = refused(&aside, &catalog, Refusal::PastEnd { last: minute(20) });
+        assert_eq!(error.to_string(), RESTORE_AWAITS_LOG);
     }
 }

@@ -18,7 +18,7 @@ use crate::{apps::report, city::FakeCity};
 
 /// Starts a restore, has its primary report `run`, and returns the operation's path.
 async fn restore(city: &FakeCity, run: MemberRun) -> String {
-    let made = city.post("member", "/v1/databases", database_restore()).await.expect(201);
+    let made = city.post("member", "/v1/databases?protected=true", database_restore()).await.expect(201);
     assert_eq!(made["labels"]["purpose"], "audit");
     let database: ResourceId = made["id"].as_str().expect("an id").parse().expect("an id");
     let (node, status) = (city.cluster.node, || city.cluster.snapshot().storage.databases[&database].clone());

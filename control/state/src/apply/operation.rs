@@ -323,7 +323,8 @@ impl Change<'_> {
     pub(super) fn undo(&mut self, operation: &mut Operation) {
         let is_import = operation.work.is_project_import();
         operation.undone.extend(operation.created.iter().filter(|_| is_import));
-        for subject in operation.created.iter().filter(|_| is_import || operation.work.recreates()) {
+        let is_restore = operation.work.recreates() || operation.work.is_database_restore();
+        for subject in operation.created.iter().filter(|_| is_import || is_restore) {
             self.unprotect_restored(*subject);
             if let Subject::Resource(ResourceKey { kind: Kind::Database, id }) = subject
                 && operation.work.is_proof()

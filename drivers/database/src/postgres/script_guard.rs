@@ -25,6 +25,10 @@ const LOCK: &str = "SET LOCAL lock_timeout = '1s';
 const WRITERS: &str = "
     SELECT transactionid FROM pg_locks JOIN pg_stat_activity USING (pid)
     WHERE locktype = 'transactionid' AND granted AND datname = current_database() AND pid <> pg_backend_pid()";
+/// PostGIS's updates find such functions in any schema, and paste their schemas and definitions into statements.
+const REWRITTEN_BY_POSTGIS: &str = "
+    SELECT p.oid::regprocedure FROM pg_proc p JOIN pg_roles r ON r.oid = proowner AND NOT rolsuper
+    WHERE proname ~ 'deprecated.by.postgis' LIMIT 1";
 const WRITERS_END_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of objects that a refusal names, so that a clipped report still has the remedy.
@@ -98,6 +102,13 @@ pub(super) async fn check_objects(
     schema: &str,
     step: Step,
 ) -> io::Result<()> {
+    if extension.starts_with("postgis")
+        && let Some(function) = column(client, REWRITTEN_BY_POSTGIS).await?.pop()
+    {
+        return Err(io::Error::other(format!(
+            "its updates would rewrite the function {function} as the superuser. Rename that function"
+        )));
+    }
     let (needed, scripts) = (with_needed(extension), scripts.to_owned());
     // A call with one argument can also resolve to a cast to the type of that name, except to a row type.
     let objects = format!(

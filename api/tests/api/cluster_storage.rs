@@ -128,6 +128,20 @@ impl Storage for TestCluster {
         Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
     }
 
+    /// Only an export's snapshot has data, which takes 70 minutes to read.
+    async fn read_snapshot(
+        &self,
+        volume: ResourceId,
+        id: ImageId,
+        _: u64,
+    ) -> Result<(u64, ByteStream), ClusterError> {
+        if !self.snapshot().has_export_snapshot(volume, id) {
+            return Err(ClusterError::NotFound { why: "this server reads no snapshots".into() });
+        }
+        let pauses = futures::stream::repeat(Duration::from_secs(10)).take(420).then(tokio::time::sleep);
+        Ok((420, Box::pin(pauses.map(|()| Ok(Bytes::from_static(b"x"))))))
+    }
+
     async fn capture_vm(&self, _: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {
         let mut disks = Vec::new();
         for volume in volumes {

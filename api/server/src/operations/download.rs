@@ -2,18 +2,20 @@
 //!
 //! The state removes the snapshots in the commit that ends the operation. Another runner continues with the same ones.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use scp_cluster::Consistency;
+use futures::StreamExt;
+use scp_cluster::{ByteStream, Consistency};
 use scp_model::{
-    ImageId, Kind, OperationId, ResourceId, ResourceKey, Subject,
-    operation::{OperationUpdate, RELEASED, RENEWED, Workflow},
+    Actor, ImageId, Kind, OperationId, Proposal, RequestId, ResourceId, ResourceKey, Subject,
+    operation::{OperationChange, OperationUpdate, RELEASED, RENEWED, Workflow},
     volume::Volume,
     volume_snapshot::SnapshotOwner,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
 
 use super::{
     POLL_INTERVAL, Run,
@@ -23,6 +25,7 @@ use super::{
 use crate::{
     Code,
     authorize::{Action, Scope},
+    call::Call,
     v1::Problem,
 };
 
@@ -31,6 +34,8 @@ pub(crate) const READY: &str = "ready";
 /// The lease: an hour, in which a client can reboot and resume. It counts successful polls, because no client
 /// can renew without a quorum.
 const LEASE_POLLS: u64 = 3600 / POLL_INTERVAL.as_secs();
+/// Interval at which a transfer renews the lease. The lease outlasts several failed renewals.
+const RENEW_INTERVAL: Duration = Duration::from_secs(300);
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Plan {
@@ -73,6 +78,24 @@ pub(super) async fn steps(run: &Run, work: &Workflow) -> Result<Value, Problem> 
         "the export's client was silent for an hour, so its snapshots are deleted",
     )
     .remedy("Repeat the export, with the same directory."))
+}
+
+/// Renews the lease while a snapshot's bytes flow. A transfer can outlast the login that its client renews with.
+pub(crate) fn renewing(call: &Call, volume: ResourceId, id: ImageId, bytes: ByteStream) -> ByteStream {
+    let owner = call.state.storage.volumes.get(&volume).and_then(|it| it.snapshot(id)).map(|it| it.owner);
+    let Some(SnapshotOwner::Export(download)) = owner else { return bytes };
+    let Some(download) = call.state.operations.get(download) else { return bytes };
+    let (renew, cluster) = (download.command(OperationChange::Renew), call.server.shared.cluster.clone());
+    let mut renewed_at = Instant::now();
+    Box::pin(bytes.inspect(move |_| {
+        if renewed_at.elapsed() >= RENEW_INTERVAL {
+            renewed_at = Instant::now();
+            let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Leader(cluster.node()));
+            let proposal = Proposal { request, actor, time: cluster.now(), command: renew.clone() };
+            let cluster = cluster.clone();
+            tokio::spawn(async move { cluster.propose(proposal).await.is_ok() });
+        }
+    }))
 }
 
 /// Takes one snapshot of the disks of each VM, and one of each other volume. A volume without one is read live.

@@ -78,6 +78,10 @@ async fn an_export_keeps_its_snapshots_only_while_a_client_renews_or_resumes_it(
     for _ in 0..2 {
         assert_eq!(renew_after(35, &second).await["snapshots"], json!([taken[0]]));
     }
+    let [volume, id] = [&taken[0]["volumes"][0], &taken[0]["id"]].map(|it| it.as_str().expect("an id"));
+    let content = city.get("manager", &format!("/v1/volumes/{volume}/content?snapshot={id}")).await;
+    assert_eq!(content.bytes.len(), 420);
+    assert_eq!(renew_after(0, &second).await["snapshots"], json!([taken[0]]), "a transfer renews too");
     let abandoned = renew_after(0, &first).await;
     assert_eq!(abandoned["operation"]["phase"], "failed");
     assert_eq!(abandoned["snapshots"], json!([]));

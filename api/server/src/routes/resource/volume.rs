@@ -21,7 +21,7 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable},
-    operations::restore::volume::holder_of,
+    operations::{download::renewing, restore::volume::holder_of},
     v1::{self, NewResource, Problem},
     view::{encryption, node_reference},
 };
@@ -256,7 +256,11 @@ pub(crate) async fn content(
     };
     call.export(Subject::Resource(volume.key())).await?;
     let (length, bytes) = match snapshot {
-        Some(id) => call.cluster().read_snapshot(volume.id, id, query.offset.unwrap_or(0)).await?,
+        Some(id) => {
+            let (length, bytes) =
+                call.cluster().read_snapshot(volume.id, id, query.offset.unwrap_or(0)).await?;
+            (length, renewing(&call, volume.id, id, bytes))
+        }
         None => call.cluster().read_volume(volume.id).await?,
     };
     Ok(call.bytes(length, bytes))

@@ -263,14 +263,17 @@ impl IdentityDirectory {
             .into_iter()
             .chain(keys)
         {
-            let path = self.path.join(name);
-            match fs::remove_file(&path) {
-                Ok(()) => {}
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(source) => return Err(IdentityError::File { path, source }),
-            }
+            Self::remove_if_present(self.path.join(name))?;
         }
         self.sync_directory()
+    }
+
+    fn remove_if_present(path: PathBuf) -> Result<(), IdentityError> {
+        match fs::remove_file(&path) {
+            Ok(()) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(source) => Err(IdentityError::File { path, source }),
+        }
     }
 
     pub fn store_city_key(&self, key: &CityKey) -> Result<(), IdentityError> {
@@ -286,6 +289,12 @@ impl IdentityDirectory {
     /// Records that the city which this node is about to create must get a recovery code before it stores data.
     pub fn require_encryption(&self) -> Result<(), IdentityError> {
         self.replace(ENCRYPTION_REQUIRED, &[])
+    }
+
+    /// Undoes [`Self::require_encryption`], for a node that joins another city instead.
+    pub fn waive_encryption(&self) -> Result<(), IdentityError> {
+        Self::remove_if_present(self.path.join(ENCRYPTION_REQUIRED))?;
+        self.sync_directory()
     }
 
     pub fn is_encryption_required(&self) -> bool {

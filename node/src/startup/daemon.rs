@@ -316,6 +316,7 @@ impl Daemon {
         } else {
             log_owner::wipe(&self.config.data_dir, &self.raft_dir())?;
         }
+        self.directory.waive_encryption().map_err(anyhow::Error::from)?;
         self.directory.store(&joined.identity).map_err(anyhow::Error::from)?;
         let peers = joined.reply.peers.iter().map(|peer| (peer.node, peer.address)).collect();
         let member = self.start_member(joined.identity, peers).await?;

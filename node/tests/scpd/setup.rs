@@ -87,9 +87,12 @@ async fn the_code_on_the_screen_creates_or_joins_a_city_once() {
     assert_eq!(created["done"]["console"]["fingerprint"], console.fingerprint);
     assert_eq!(status_of(&console, "offer").await / 100, 4, "the console's port serves no setup");
 
+    let of_failed_init = second.config.data_dir.join("identity/encryption-required");
+    std::fs::write(&of_failed_init, "").expect("the directory exists");
     let next = &created["done"]["join"];
     let joined = attempt(&other, json!({ "join": { "address": next[0], "token": next[1] } })).await;
     assert_eq!(joined["done"]["console"]["city"], "agueda", "{joined}");
+    assert!(!of_failed_init.exists());
     assert_eq!(status_of(&other, "start").await, 410);
 }
 

@@ -182,16 +182,21 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
     let city = FakeCity::risen().await;
     back_up(&city.cluster);
     let (node, project) = (city.cluster.node, ProjectId::from_u128(99));
-    let manager = city.cluster.snapshot().find_user("manager").expect("the user exists").id;
-    let approvers = Some([manager, UserId::from_u128(0xdead)].into());
-    let found = RepositoryReport::Discovered { sealed_password: String::new(), approvers };
-    let report = TargetReport::Repository(Some(project), found);
-    let report = ReportTarget { node, target: name("nas"), identity: "nas".into(), report };
-    let answer = city.cluster.apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)));
-    answer.result.expect("the project is unknown");
+    let known =
+        ["manager", "auditor"].map(|it| city.cluster.snapshot().find_user(it).expect("the user exists").id);
+    let orphan = ProjectId::from_u128(98);
+    for (project, users) in [(project, &known[..]), (orphan, &known[..1])] {
+        let approvers = Some(users.iter().copied().chain([UserId::from_u128(0xdead)]).collect());
+        let found = RepositoryReport::Discovered { sealed_password: String::new(), approvers };
+        let report = TargetReport::Repository(Some(project), found);
+        let report = ReportTarget { node, target: name("nas"), identity: "nas".into(), report };
+        let answer = city.cluster.apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)));
+        answer.result.expect("the project is unknown");
+    }
     let state = city.cluster.snapshot();
     assert!(state.access_need(project).is_some());
-    assert!(state.tenancy.approvers[&Some(project)].iter().eq([&manager]));
+    assert!(state.access_need(orphan).is_none(), "nobody could approve its restore");
+    assert_eq!(state.tenancy.approvers[&Some(project)].len(), known.len());
     let rule = format!("/v1/two-person-rule?project={project}");
     opened(city.put("admin", &rule, json!({ "approvers": [] })).await);
 }

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use scp_model::{
     Digest, NodeId, Subject, Timestamp, UserId,
+    approval::AGREEMENTS,
     backup_target::{
         AttemptFailure, BackupTicket, CatalogEntry, MINUTE_MS, ReportTarget, RepositoryKey, RepositoryReport,
         RepositoryTask, RestoreProof, TargetFault, TargetFaultKind, TargetReach, TargetReport,
@@ -135,11 +136,15 @@ impl State {
     }
 
     /// Gives a discovered project its two-person rule. Unknown approvers are dropped, because an administrator
-    /// could create users with their ids.
+    /// could create users with their ids. A rule under which nobody can approve would block the restore and all new
+    /// targets for a week, so it returns only with the project.
     fn adopt_rule(&mut self, key: &RepositoryKey, approvers: Option<&BTreeSet<UserId>>) {
         let Some(mut approvers) = approvers.cloned() else { return };
         approvers.retain(|it| self.tenancy.users.contains_key(it));
-        self.tenancy.approvers.entry(key.project).or_insert(approvers);
+        let enabled = approvers.iter().filter_map(|id| self.tenancy.users.get(id)).filter(|it| it.enabled);
+        if enabled.count() >= AGREEMENTS {
+            self.tenancy.approvers.entry(key.project).or_insert(approvers);
+        }
     }
 
     fn list_repository(&mut self, key: &RepositoryKey, locked_until: Option<Timestamp>) {

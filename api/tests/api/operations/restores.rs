@@ -202,8 +202,8 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restore_does_not_free_a_volume_from_the_policy_of_an_image_that_is_no_longer_shared() {
-    let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
+async fn only_a_projects_recovery_frees_a_volume_from_the_policy_of_an_image_that_is_no_longer_shared() {
+    let city = with_shop().await;
     city.image("scans").await;
     city.post("member", "/v1/volumes", json!({ "name": "maps", "image": "scans", "size_mib": 10 }))
         .await
@@ -218,6 +218,10 @@ async fn a_restore_does_not_free_a_volume_from_the_policy_of_an_image_that_is_no
     back_up(&city.cluster);
     let done = restore(&city, "member", json!({ "kind": "volume", "name": "maps", "as": "old" })).await;
     assert_eq!(done["error"]["code"], "data_forbidden", "{done}");
+    city.delete("admin", "/v1/volumes/maps?purge=true").await.ok();
+    let done = restore(&city, "admin", json!({ "kind": "project", "name": "default" })).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    assert!(done.to_string().contains("returns without that project's policy"), "{done}");
 }
 
 /// Whether `new` has all that `old` has. It may have further fields.

@@ -53,6 +53,13 @@ fn is_optional(record: &SavedRecord) -> bool {
     }
 }
 
+/// Whether the restore brings a project back, or tests a backup. Another project's policy must block neither: a lost
+/// project has no rules that an administrator could tighten first.
+fn is_recovery(run: &Run, selection: &Selection) -> bool {
+    selection.original(selection.root) == Subject::Project(selection.project)
+        || run.record().is_some_and(|it| it.work.is_proof())
+}
+
 fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
     let attributes = saved.attributes.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
     let change = AnnotationChange { attributes, ..AnnotationChange::default() }
@@ -85,7 +92,7 @@ impl Creation {
         // an object from an earlier attempt.
         let is_created = |subject| run.call.state.project_of(subject) == Some(selection.project);
         for record in selection.new.iter().filter(|it| !is_created(it.subject)) {
-            let Err(problem) = creation.create(record, selection, loaded) else { continue };
+            let Err(problem) = creation.create(run, record, selection, loaded) else { continue };
             let why = problem.reason.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
             let detail = format!("{} cannot be restored: {}", title(record), problem.detail);
             if is_optional(record) {
@@ -140,6 +147,7 @@ impl Creation {
 
     fn create(
         &mut self,
+        run: &Run,
         record: &SavedRecord,
         selection: &Selection,
         loaded: &Loaded,
@@ -157,8 +165,19 @@ impl Creation {
                 Spec::LoadBalancer(it) => it.may_be_made(&self.trial)?,
                 Spec::Volume(it) if fills => {
                     let (call, project) = (&self.trial, selection.project);
-                    if let Some(id) = it.image.take_if(|id| call.state.usable_image(*id, project).is_err()) {
-                        data_keeps_policy(call, Subject::Image(id), project)?;
+                    if let Some(id) = it.image.take_if(|id| call.state.usable_image(*id, project).is_err())
+                        && let Err(problem) = data_keeps_policy(call, Subject::Image(id), project)
+                    {
+                        if !is_recovery(run, selection) {
+                            return Err(problem);
+                        }
+                        note(
+                            run,
+                            format!(
+                                "warning: {} has data of another project, and returns without that project's policy",
+                                title(record)
+                            ),
+                        );
                     }
                 }
                 _ => {}

@@ -142,9 +142,10 @@ impl App {
 
     /// A client for slow requests: formatting a disk, sending a mail, opening a folder of backups.
     pub async fn slow_client(&self) -> Result<Client> {
-        Ok(self.with_slow_deadline(self.client().await?.clone()))
+        Ok(self.with_slow_deadline(self.client().await?.clone()).with_quorum_deadline(DEADLINE))
     }
 
+    /// Unlike [`Self::slow_client`], also waits that long for a quorum: for a step in the middle of long work.
     pub fn with_slow_deadline(&self, client: Client) -> Client {
         client.with_slow_answers().with_deadline(SLOW_DEADLINE.min(Duration::from_secs(self.global.timeout)))
     }

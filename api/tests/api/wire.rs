@@ -314,6 +314,10 @@ async fn nobody_there_is_an_error_that_says_who_was_tried() {
     let error =
         served.client("admin").with_deadline(Duration::from_millis(200)).list_vms(ListQuery::default()).await;
     assert_eq!(error.expect_err("no quorum").code(), "no_quorum");
+    let slow = served.client("admin").with_deadline(Duration::from_secs(120));
+    let slow = slow.with_quorum_deadline(Duration::from_millis(100));
+    let ended = tokio::time::timeout(Duration::from_secs(30), slow.list_vms(ListQuery::default())).await;
+    assert_eq!(ended.expect("it ends before its deadline").expect_err("no quorum").code(), "no_quorum");
     for part in ["", ".", ".."] {
         assert_eq!(
             served.client("admin").delete_vm(part, None).await.expect_err("no name").code(),

@@ -75,6 +75,7 @@ pub struct Client {
     token: Option<Arc<str>>,
     consistency: Consistency,
     deadline: Duration,
+    quorum_deadline: Duration,
     attempt_timeout_min: Duration,
     request: Option<RequestId>,
     city: Option<Arc<str>>,
@@ -207,6 +208,7 @@ impl Client {
             token: None,
             consistency,
             deadline: DEADLINE_DEFAULT,
+            quorum_deadline: Duration::MAX,
             attempt_timeout_min: Duration::ZERO,
             request: None,
             city: None,
@@ -249,6 +251,12 @@ impl Client {
     /// For slow requests: waits beyond a node's own time limit before it tries the next node.
     pub fn with_slow_answers(mut self) -> Self {
         self.attempt_timeout_min = send::SLOW_ATTEMPT_TIMEOUT;
+        self
+    }
+
+    /// Ends a call before its deadline, once nodes have reported for this long that there is no quorum.
+    pub fn with_quorum_deadline(mut self, deadline: Duration) -> Self {
+        self.quorum_deadline = deadline;
         self
     }
 

@@ -154,6 +154,7 @@ impl Client {
         let deadline = Instant::now() + self.deadline;
         let mut backoff = Pauses::default();
         let mut failures = Failures::default();
+        let mut no_quorum_since: Option<Instant> = None;
         for round in 0usize.. {
             let address = self.address(round);
             let limit = deadline.min(Instant::now() + call.attempt_timeout.max(self.attempt_timeout_min));
@@ -172,9 +173,10 @@ impl Client {
                     return Ok(body);
                 }
                 Ok((status, body)) => {
-                    failures.problem = Some(problem(status, &body));
+                    let is_hopeless = failures.problem.insert(problem(status, &body)).code == "no_quorum"
+                        && no_quorum_since.get_or_insert_with(Instant::now).elapsed() >= self.quorum_deadline;
                     pause |= true;
-                    if !worth_repeating(status) {
+                    if is_hopeless || !worth_repeating(status) {
                         break;
                     }
                 }

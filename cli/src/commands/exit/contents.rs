@@ -120,7 +120,7 @@ async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<
         return file.finish(to).map_err(failed);
     }
     let mut file = Partial::open(partial::path(parts, &[&image.digest])).map_err(failed)?;
-    let client = app.slow_client().await?;
+    let client = app.with_slow_deadline(app.client().await?.clone());
     let piece = async |digest: &str| {
         let bytes = client.image_piece(&image.id, digest).await?;
         match checksums::of_bytes(&bytes) == digest {

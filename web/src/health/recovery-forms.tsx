@@ -42,7 +42,7 @@ export const confirmCode = () =>
     },
   }));
 
-function NewCode({ code }: { code: Promise<RecoveryCode> }) {
+function NewCode({ code, isReplacement }: { code: Promise<RecoveryCode>; isReplacement: boolean }) {
   return (
     <div class="stack">
       <p>
@@ -50,6 +50,13 @@ function NewCode({ code }: { code: Promise<RecoveryCode> }) {
           "Write the code on paper, store it away from the servers, and type it below. Older backups still need the old code.",
         )}
       </p>
+      {isReplacement && (
+        <p>
+          {t(
+            "The old code still opens existing projects and all backups in a target, even future ones. If it was disclosed, change the logins of the targets.",
+          )}
+        </p>
+      )}
       <Loaded from={useLoad("code", () => code, "once")}>
         {(it) => <Secret label={t("New code")} value={it.text} />}
       </Loaded>
@@ -63,7 +70,7 @@ export const createCode = (encryption: Api["Encryption"]) =>
     const replaces = latestKey(encryption);
     return {
       title: t("Create a new code"),
-      intro: <NewCode code={created} />,
+      intro: <NewCode code={created} isReplacement={encryption.enabled} />,
       manual: MANUAL,
       fields: { code: codeField() },
       command: () => ["encryption", replaces ? "replace-code" : "enable"],

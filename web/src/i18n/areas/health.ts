@@ -94,6 +94,12 @@ export const texts = {
     "Este es otro código de recuperación.",
     "Αυτός είναι άλλος κωδικός ανάκτησης.",
   ],
+  "The old code still opens existing projects and all backups in a target, even future ones. If it was disclosed, change the logins of the targets.":
+    [
+      "O código antigo continua a abrir os projetos existentes e todas as cópias num destino, mesmo as futuras. Se foi divulgado, altere as credenciais dos destinos.",
+      "El código anterior sigue abriendo los proyectos existentes y todas las copias de un destino, incluso las futuras. Si se ha divulgado, cambie las credenciales de los destinos.",
+      "Ο παλιός κωδικός ανοίγει ακόμη τα υπάρχοντα έργα και όλα τα αντίγραφα σε έναν προορισμό, ακόμη και τα μελλοντικά. Αν διέρρευσε, αλλάξτε τα διαπιστευτήρια των προορισμών.",
+    ],
   "Write the code on paper, store it away from the servers, and type it below. Older backups still need the old code.":
     [
       "Anote o código em papel, guarde-o longe dos servidores e escreva-o abaixo. As cópias antigas continuam a precisar do código antigo.",

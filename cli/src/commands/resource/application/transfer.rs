@@ -207,7 +207,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         cron: it.cron,
         memory_mib: it.memory_mib,
         vcpus: it.vcpus,
-        origin: None,
+        origin: it.origin.map(|it| v1::AppOriginSet { city: it.city, document: it.document }),
     };
     args.target.deploy(blueprint, Some(args.to.clone()), app).await
 }

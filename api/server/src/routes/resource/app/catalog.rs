@@ -1,7 +1,7 @@
 //! Routes that move a release to another project or city: its package, its publication, and the catalog.
 //!
 //! The client carries the package, so the target's quotas and residency rules apply as they do to a push. An application
-//! records an origin only if the other city signed the digest of its package.
+//! records an origin only if the other city signed the digest of its package, or of the package that it was built from here.
 
 use axum::{extract::Path, response::Response};
 use futures::{StreamExt, stream};
@@ -228,6 +228,16 @@ pub(crate) async fn catalog_package(call: Call, Path(name): Path<String>) -> Ans
     download(&call, app, publication.package).await
 }
 
+/// Whether a package equals the code of a release with this origin. Its installation has verified the signature, so a
+/// promotion works after a build, and after the treaty has ended.
+fn is_installed(state: &State, asked: &v1::AppOriginSet, package: ImageId) -> bool {
+    let digest = |id: ImageId| state.compute.images.get(&id).map(|archive| archive.content.digest);
+    let is_asked = |it: &SignedOrigin| it.city.as_str() == asked.city && it.document == asked.document;
+    let releases = state.apps.statuses.values().flat_map(|it| it.releases.values());
+    let installed = releases.filter(|it| it.template.origin.as_deref().is_some_and(is_asked));
+    installed.filter_map(|it| digest(it.code?)).any(|it| Some(it) == digest(package))
+}
+
 /// Checks that the CA of a treaty's city vouches for an entry, that the entry is about this package, and that
 /// the package keeps its data class here.
 pub(super) fn verified_origin(
@@ -236,17 +246,23 @@ pub(super) fn verified_origin(
     package: ImageId,
 ) -> Result<SignedOrigin, String> {
     let city = Name::new(&asked.city).map_err(|error| error.to_string())?;
-    let (_, treaty) = state.treaty_with(&city).ok_or_else(|| format!("there is no treaty with {city}"))?;
     if asked.document.len() > DOCUMENT_BYTES_MAX {
         return Err(format!("has more than {DOCUMENT_BYTES_MAX} bytes"));
     }
-    let said = signed::verify(&asked.document, &treaty.authority);
-    let Said::Origin(entry) = said.map_err(|error| format!("is not an entry that {city} signed: {error}"))?
-    else {
+    let is_promoted = is_installed(state, asked, package);
+    let said = if is_promoted {
+        signed::unverified(&asked.document)
+    } else {
+        let (_, treaty) =
+            state.treaty_with(&city).ok_or_else(|| format!("there is no treaty with {city}"))?;
+        let said = signed::verify(&asked.document, &treaty.authority);
+        Some(said.map_err(|error| format!("is not an entry that {city} signed: {error}"))?)
+    };
+    let Some(Said::Origin(entry)) = said else {
         return Err("is not an entry of a catalog".into());
     };
     let digest = state.compute.images.get(&package).map(|archive| archive.content.digest.to_string());
-    if digest.as_ref() != Some(&entry.digest) {
+    if !is_promoted && digest.as_ref() != Some(&entry.digest) {
         return Err(format!("{city} signed another package. Install it again"));
     }
     let class = entry.data_class.as_deref().map(str::parse::<DataClass>).transpose();

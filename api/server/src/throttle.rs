@@ -67,6 +67,11 @@ impl Default for Throttle {
     }
 }
 
+pub(crate) fn login_failed() -> Problem {
+    Problem::new(Code::LoginFailed, "the user name or the password is wrong")
+        .remedy("Check both. An administrator can set a new password: scpctl user password NAME")
+}
+
 pub(crate) fn too_many(what: &str, wait: Duration) -> Problem {
     let seconds = wait.as_secs_f64().ceil();
     let problem = Problem::new(Code::TooManyLogins, format!("too many {what}: wait {seconds} s"))

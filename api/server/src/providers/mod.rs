@@ -34,8 +34,7 @@ use crate::{
     Code, Server,
     frame::overloaded,
     input::text,
-    routes::access::login_failed,
-    throttle::{Throttle, too_many},
+    throttle::{Throttle, login_failed, too_many},
     v1::Problem,
 };
 

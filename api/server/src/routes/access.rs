@@ -21,7 +21,7 @@ use crate::{
     invalid::Invalid,
     json_text,
     providers::{self, Claimant},
-    throttle::too_many,
+    throttle::{login_failed, too_many},
     token::{self, CheckedLogin, Claims, Purpose},
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
     view,
@@ -196,11 +196,6 @@ pub(crate) async fn check_password(
     }
     throttle.succeeded(name, address);
     Ok(())
-}
-
-pub(crate) fn login_failed() -> Problem {
-    Problem::new(Code::LoginFailed, "the user name or the password is wrong")
-        .remedy("Check both. An administrator can set a new password: scpctl user password NAME")
 }
 
 /// The caller's identity as the server sees it.

@@ -24,6 +24,11 @@ const MARKER_ROW: u32 = 1_000;
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
 /// Time within which a replica reconnects.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(1);
+/// Shell code that reads the report of `mariadb-check`, which exits with 0 despite damage. The report has a table's name, and then its
+/// findings. Notes are harmless: some versions print one for each MEMORY table.
+const FAIL_AT_DAMAGE: &str = r#"while read -r line; do case $line in
+    'note     : '*) ;; ?????????': '*) echo "$table: ${line#*: }" >&2; exit 1 ;; *) table=$line ;;
+esac; done"#;
 
 /// Where the replay of one archived binlog stops.
 #[derive(Clone, Copy)]
@@ -209,15 +214,30 @@ impl BackupSource for MariaDb {
 
     async fn check(&self) -> io::Result<Option<u32>> {
         self.launch(&[]).await?;
-        // `mariadb-check` prints a line for each damaged table.
         let check = format!(
-            "bad=$(mariadb-check --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --all-databases --check --silent); \
-             if [ -n \"$bad\" ]; then echo \"$bad\" >&2; exit 1; fi"
+            "mariadb-check --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --all-databases --check --silent | {FAIL_AT_DAMAGE}"
         );
         self.site.shell(&check, Stdio::null(), Stdio::null()).await?;
         let read = format!("SELECT FLOOR(UNIX_TIMESTAMP(at)) AS value FROM {PULSE} WHERE id = {MARKER_ROW}");
         let marker = self.here.ask(&[read]).await?.first().and_then(|row| column(row, "value").parse().ok());
         self.stop().await?;
         Ok(marker)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_fails_a_test_restore_and_a_note_does_not() {
+        let note = "a.cache\nnote     : The storage engine for the table doesn't support check";
+        let damage = format!("{note}\na.orders\nerror    : Corrupt");
+        for (report, error) in [("", ""), (note, ""), (damage.as_str(), "a.orders: Corrupt\n")] {
+            let script = format!("echo \"$0\" | {FAIL_AT_DAMAGE}");
+            let output = std::process::Command::new("bash").args(["-c", &script, report]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stderr), error);
+            assert_eq!(output.status.success(), error.is_empty());
+        }
     }
 }

@@ -1,6 +1,6 @@
 // What can be done with a database.
 import { may } from "../api/access";
-import { send } from "../api/client";
+import { get, send } from "../api/client";
 import { hasOneServer } from "../api/live";
 import type { Api, Database } from "../api/types";
 import { gibToMib, inProject, on, option, size } from "../forms/command";
@@ -181,10 +181,13 @@ export const backUp = (database: Database) =>
   action(t("Back up now"), () => ({
     title: `${t("Back up now")}: ${database.name}`,
     command: () => on("db backup", database),
-    run: () =>
-      changeDatabase(database, {
-        backup_after: new Date(Date.parse(database.backup?.full_at ?? database.created_at) + 1).toISOString(),
-      }),
+    run: async () => {
+      // As in `scpctl db backup`: the empty change puts the city's current time into the status.
+      await changeDatabase(database, {});
+      const now = Math.min(Date.parse((await get<Api["Status"]>("/v1/status")).time), Date.now() + 60_000);
+      const last = Math.max(now, Date.parse(database.backup?.full_at ?? database.created_at));
+      return changeDatabase(database, { backup_after: new Date(last + 1).toISOString() });
+    },
   }));
 
 export const addUser = (database: Database) =>

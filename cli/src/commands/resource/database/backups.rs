@@ -1,21 +1,28 @@
 //! Commands for database backups and restores.
 
 use scp_client::v1::{Database, DatabaseChange, DatabaseCreate, Time};
-use scp_model::database::fetched::RESTORE_REFUSED;
+use scp_model::{Timestamp, database::fetched::RESTORE_REFUSED};
 
 use super::{create, find, new_password};
 use crate::{
-    app::App,
+    app::{App, now_ms},
     commands::operation,
     error::{CliError, Exit, Result},
     wait,
 };
 
+/// How far the city's clock may be ahead of this one. A request with a future time would repeat full backups until then.
+const CLOCK_LEAD_MS_MAX: u64 = 60_000;
+
 pub(super) async fn back_up(name: &str, app: &App) -> Result<()> {
     let database = find(name, app).await?;
-    let last = database.spec.backup.map(|backup| backup.full_at).unwrap_or_default();
-    let asked = DatabaseChange { backup_after: Some(Time(last.0.plus_ms(1))), ..DatabaseChange::default() };
     let client = app.client().await?;
+    // A backup that is in progress may predate the user's last writes, so request one that starts after now. The status
+    // has the city's time of its last change, hence the empty change.
+    client.change_resource::<Database>(&database.id, None, &DatabaseChange::default()).await?;
+    let now = client.status().await?.time.min(Time(Timestamp(now_ms() + CLOCK_LEAD_MS_MAX)));
+    let last = database.spec.backup.map_or(now, |backup| backup.full_at.max(now));
+    let asked = DatabaseChange { backup_after: Some(Time(last.0.plus_ms(1))), ..DatabaseChange::default() };
     client.change_resource::<Database>(&database.id, None, &asked).await?;
     if app.global.wait {
         let backup = wait::backup(app, client, &database.id, last).await?;

@@ -14,6 +14,17 @@ killed_at_first_disk() {
     PATH=$PWD/dying:$PATH "$@"
 }
 
+# Cancels an export's operation when its first file starts, long before the first snapshot is read.
+cancelled_export() {
+    local line operation
+    scpctl project export library cancelled-export 2>&1 | while read -r line; do
+        echo "$line"
+        [[ $line == '[1/'* ]] || continue
+        operation=$(in_library operation list | grep 'export download *running' | grep -Eo '[0-9a-f-]{36}')
+        scpctl operation cancel "$operation" >/dev/null 2>&1 </dev/null
+    done
+}
+
 # resumed_snapshot VOLUME OFFSET: compares a snapshot's download from an offset with the whole one, and reads it after a cancellation.
 resumed_snapshot() {
     local operation id content curl='curl -sS --unix-socket /run/scp/scpd.sock' all=http://localhost/v1/projects/library/export/downloads

@@ -291,13 +291,19 @@ impl Directory {
         self.save_journal()?;
         let renewals = partial::renew(project, self.journal.snapshots.operation.clone(), app);
         tokio::select! {
-            downloaded = Box::pin(self.download_each(&items, dumps, app)) => downloaded,
+            downloaded = Box::pin(self.download_each(project, &items, dumps, app)) => downloaded,
             ended = renewals => ended,
         }
     }
 
     /// Downloads the files. One that fails does not stop the others.
-    async fn download_each(&mut self, items: &[Item<'_>], dumps: &Dumps, app: &App) -> Result<()> {
+    async fn download_each(
+        &mut self,
+        project: &str,
+        items: &[Item<'_>],
+        dumps: &Dumps,
+        app: &App,
+    ) -> Result<()> {
         let (mut failures, mut lost) = (Vec::new(), Vec::new());
         for (item, number) in items.iter().zip(1..) {
             let title = format!("[{number}/{}] {}", items.len(), item.path());
@@ -311,6 +317,9 @@ impl Directory {
                 Ok(()) => {}
                 Err(error) if error.exit == Exit::Denied => return Err(error),
                 Err(error) => {
+                    if error.exit == Exit::NotFound {
+                        self.journal.snapshots.ensure_not_cancelled(project, app).await?;
+                    }
                     app.out.talk(format!("{title} failed: {}", error.what));
                     lost.extend(
                         self.journal.snapshots.of(*item).filter(|_| error.exit == Exit::NotFound).cloned(),

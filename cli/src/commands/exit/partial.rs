@@ -153,6 +153,15 @@ impl Snapshots {
         Ok(())
     }
 
+    /// Fails if the operation was cancelled, which has removed its snapshots.
+    pub async fn ensure_not_cancelled(&self, project: &str, app: &App) -> Result<()> {
+        let Some(id) = &self.operation else { return Ok(()) };
+        match app.client().await?.renew_export_download(project, id).await {
+            Ok(it) if it.operation.phase == v1::OperationPhase::Cancelled => running(it).map(drop),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Ends the operation, unless a repeated export can resume from its snapshots.
     pub async fn end(&self, project: &str, outcome: &Result<()>, app: &App) -> Result<()> {
         let Some(id) = self.operation.as_ref().filter(|_| self.taken.is_empty()) else { return Ok(()) };

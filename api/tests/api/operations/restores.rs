@@ -2,13 +2,13 @@
 
 use std::{fs, path::Path, time::Duration};
 
+use axum::http::Method;
 use scp_model::{
     Actor, Command, Kind, NodeId, ProjectId, Subject, UserId,
     app::{App, status::ReleasePhase},
     backup_target::{DAY_MS, ReportTarget, RepositoryReport, TargetReport},
     command::{DeleteProject, EraseProject},
     database::Database,
-    image::Visibility,
     operation::OperationPhase,
     saved::SavedSettings,
 };
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     apps::push,
-    city::{DEFAULT, FakeCity, OTHER, name},
+    city::{DEFAULT, FakeCity, name},
     two_people::{RULE, approve, opened},
 };
 
@@ -204,17 +204,15 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
 #[tokio::test(start_paused = true)]
 async fn only_a_projects_recovery_frees_a_volume_from_the_policy_of_an_image_that_is_no_longer_shared() {
     let city = with_shop().await;
-    city.image("scans").await;
-    city.post("member", "/v1/volumes", json!({ "name": "maps", "image": "scans", "size_mib": 10 }))
-        .await
-        .ok();
+    let image = uuid::Uuid::new_v4().to_string();
+    let target = format!("/v1/images/{image}?name=scans&project=other&visibility=public");
+    let upload = city.by("admin", Method::PUT, &target).header("content-length", "4");
+    upload.body("application/octet-stream", "disk").send().await.ok();
+    city.post("member", "/v1/volumes", json!({ "name": "maps", "image": image, "size_mib": 10 })).await.ok();
+    let target = format!("/v1/images/{image}/settings");
+    city.by("admin", Method::PATCH, &target).json(json!({ "visibility": "private" })).send().await.ok();
     let rules = json!({ "classes": ["personal"], "policy": ["personal:home"] });
     city.put("admin", "/v1/projects/other/data-rules", rules).await.ok();
-    let mut state = city.cluster.snapshot();
-    let id = state.find_image(DEFAULT, "scans").expect("the image exists").id;
-    let image = state.compute.images.get_mut(&id).expect("the image exists");
-    (image.project, image.visibility) = (OTHER, Visibility::Private);
-    city.cluster.reset(state);
     back_up(&city.cluster);
     let done = restore(&city, "member", json!({ "kind": "volume", "name": "maps", "as": "old" })).await;
     assert_eq!(done["error"]["code"], "data_forbidden", "{done}");

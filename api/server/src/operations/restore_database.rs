@@ -31,6 +31,8 @@ use crate::{
 /// A restore fails when no database member has worked on it for this long. Time spent building the engine's
 /// root file system does not count.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// A restore that is idle for this long reports what it waits for, so that its client's `--timeout` applies.
+const IDLE_REPORTED_AFTER: Duration = Duration::from_secs(20);
 /// Minimum time allowed for a recovery, since engines report no progress. As in a test restore, one second is
 /// added for each MiB of the database's disk.
 const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
@@ -90,6 +92,7 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
             return Err(not_started(run, resource, "it was deleted, or its restore was abandoned"));
         }
         if !status.is_restoring {
+            run.live.send_modify(|it| it.report.waiting_for = None);
             return Ok(());
         }
         let primary = status.primary.filter(|node| state.nodes.get(node).is_some_and(|it| it.is_up()));
@@ -102,6 +105,8 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         }
         let why = primary.and_then(|it| it.message.clone()).or(view.build_failure).or(view.obstacle);
         let why = why.as_deref().unwrap_or("the server of its primary is down");
+        let waiting_for = (active_at.elapsed() > IDLE_REPORTED_AFTER).then(|| why.to_owned());
+        run.live.send_modify(|it| it.report.waiting_for = waiting_for);
         if status.members.is_empty() && active_at.elapsed() > IDLE_MAX {
             return Err(Problem::new(
                 Code::NoRoom,

@@ -18,7 +18,7 @@ use std::{
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
-    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
+    process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open},
 };
 use tokio::{net::UnixStream, time::sleep};
 
@@ -62,6 +62,14 @@ impl Supervised {
     /// Like [`Self::start`], and the process inherits the descriptor `held`.
     pub fn start_holding(&self, command: &Command, held: Option<OwnedFd>) -> io::Result<()> {
         process::start_holding(command, &self.pid_file, &self.log(), held)
+    }
+
+    /// Adopts a daemon that has forked into the background. The caller has checked that `pid` is that daemon.
+    pub fn adopt(&self, pid: Pid) -> io::Result<()> {
+        if self.pid() == Some(pid) {
+            return Ok(());
+        }
+        process::note(pid.as_raw_nonzero().get().unsigned_abs(), &self.pid_file)
     }
 
     /// Adopts a process that runs `command`, and kills one with an earlier program or other arguments. Returns whether the
@@ -109,23 +117,31 @@ impl Supervised {
     pub async fn kill(&self) -> io::Result<()> {
         process::kill(&self.pid_file).await
     }
-}
 
-/// Ends a daemon that writes its own pid file: sends one signal after the other, and blocks for at most `limit` after each.
-pub fn end_blocking(pid: Pid, signals: &[Signal], limit: Duration) -> io::Result<()> {
-    let handle = match pidfd_open(pid, PidfdFlags::empty()) {
-        Err(Errno::SRCH) => return Ok(()),
-        handle => handle?,
-    };
-    let limit = Timespec::try_from(limit).expect("a limit of seconds fits");
-    for signal in signals {
-        // Ignore the error: the process may just have exited.
-        let _ = pidfd_send_signal(&handle, *signal);
-        if poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&limit))? > 0 {
-            return Ok(());
+    /// Sends a signal, if the process runs.
+    pub fn signal(&self, signal: Signal) {
+        if let Some(pid) = self.pid() {
+            // Ignore the error: the process may just have exited.
+            let _ = kill_process(pid, signal);
         }
     }
-    Err(Errno::TIMEDOUT.into())
+
+    /// Sends SIGTERM and then SIGKILL, and blocks for at most `limit` after each. For threads without a runtime.
+    pub fn stop_blocking(&self, limit: Duration) -> io::Result<()> {
+        let Some(pid) = self.pid() else { return Ok(()) };
+        let handle = match pidfd_open(pid, PidfdFlags::empty()) {
+            Err(Errno::SRCH) => return Ok(()),
+            handle => handle?,
+        };
+        let limit = Timespec::try_from(limit).expect("a limit of seconds fits");
+        for signal in [Signal::TERM, Signal::KILL] {
+            self.signal(signal);
+            if poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&limit))? > 0 {
+                return Ok(());
+            }
+        }
+        Err(Errno::TIMEDOUT.into())
+    }
 }
 
 #[cfg(test)]

@@ -24,12 +24,12 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub const HEALTHY_PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// Number of consecutive failed probes after which an idle process counts as hung. That leaves more than half
 /// of 15 s to replace the process.
-const IDLE_PROBES_MAX: u32 = 5;
+pub const IDLE_PROBES_MAX: u32 = 5;
 /// Number of consecutive failed probes after which a busy process counts as being in an endless loop.
 const BUSY_PROBES_MAX: u32 = 120;
 
 /// Paces the probes of a group of processes, and counts those that fail.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Watchdog {
     /// The processes that have failed their last probe, by their pid files.
     silent: BTreeMap<PathBuf, (Pid, Silence)>,
@@ -63,7 +63,7 @@ impl Watchdog {
 }
 
 /// The probes that one process has failed in a row. It does no I/O, so that the simulator runs it too.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Silence {
     cpu_ticks: Option<u64>,
     probes: u32,
@@ -89,11 +89,6 @@ pub struct Activity {
     pub cpu_ticks: u64,
     /// A thread is runnable, or waits for a disk.
     pub is_waiting: bool,
-}
-
-/// Whether a thread of the process is runnable, or waits for a disk.
-pub fn is_waiting(pid: Pid) -> bool {
-    activity(pid, || false).is_waiting
 }
 
 fn activity(pid: Pid, is_overloaded: fn() -> bool) -> Activity {

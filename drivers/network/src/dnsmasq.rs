@@ -1,12 +1,12 @@
 //! Runs dnsmasq: one for each router, in its namespace, and one for the node.
 //!
-//! dnsmasq outlives this process. The next process finds it by its pid file and by its configuration's path, which contains a
-//! digest of the configuration that it was started with.
+//! dnsmasq forks and writes its bare pid to `pid`, from where [`Supervised`] adopts it. Release 0.3 uses only that file, so
+//! each release takes over the other's process. The configuration's path contains a digest of its contents.
 //!
 //! Each run of [`Dnsmasq::ensure`] sends a DNS query. One process serves DNS and DHCP, so the answer checks both.
 //!
 //! ```text
-//! RUN/dns/17/conf-DIGEST, leases, offered, names, pid
+//! RUN/dns/17/conf-DIGEST, leases, offered, names, pid, dnsmasq.pid
 //! ```
 
 use std::{
@@ -20,19 +20,20 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
-use scp_host::{file::ignore_missing, supervisor, watchdog};
+use rustix::process::{Pid, Signal};
+use scp_host::{
+    file::ignore_missing,
+    supervisor::Supervised,
+    watchdog::{IDLE_PROBES_MAX, Watchdog},
+};
 use tokio::time::Instant;
 
 use crate::{NetworkError, dns::Files, names, tools};
 
 /// Time allowed for dnsmasq to exit before it is killed. It normally takes milliseconds.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
-/// Timeout of the health check. dnsmasq responds in microseconds, but the server may be loaded.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// Number of health checks that a dnsmasq waiting for the CPU or a disk may fail. After that it counts as
-/// being in an endless loop.
-const BUSY_CHECKS_MAX: u32 = 15;
+/// Timeout of one probe. dnsmasq responds in microseconds, but the server may be loaded.
+const ANSWERS_WITHIN: Duration = Duration::from_millis(600);
 /// dnsmasq binds a new address a moment after the address appears, so the query is repeated.
 const QUERY_EVERY: Duration = Duration::from_millis(100);
 /// `version.bind CH TXT`, which dnsmasq answers without an upstream server.
@@ -60,13 +61,12 @@ pub(crate) struct Dnsmasq {
     dir: PathBuf,
     /// The files that dnsmasq was last given; `None` if unknown.
     told: Option<Files>,
-    /// Number of consecutive failed health checks.
-    failed_checks: u32,
+    watchdog: Watchdog,
 }
 
 impl Dnsmasq {
     pub(crate) fn new(dir: PathBuf) -> Self {
-        Self { dir, told: None, failed_checks: 0 }
+        Self { dir, told: None, watchdog: Watchdog::default() }
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -84,6 +84,15 @@ impl Dnsmasq {
         (path.parent() == Some(&self.dir)).then_some((pid, path))
     }
 
+    /// Hands the running dnsmasq, if there is one, to the supervisor.
+    fn supervise(&self) -> Result<Supervised, NetworkError> {
+        let daemon = Supervised::at(self.dir.join("dnsmasq.pid"));
+        if let Some((pid, _)) = self.process() {
+            daemon.adopt(pid).map_err(|error| NetworkError::file(&self.dir, &error))?;
+        }
+        Ok(daemon)
+    }
+
     /// Ensures that dnsmasq runs with these files and responds at `listener`, in the calling thread's network
     /// namespace. A router without subnets has no listener.
     pub(crate) fn ensure(
@@ -93,44 +102,46 @@ impl Dnsmasq {
     ) -> Result<Option<Failure>, NetworkError> {
         let digest = names::digest(files.configuration.as_bytes());
         let configuration = self.dir.join(format!("conf-{digest:032x}"));
-        let mut process = self.process();
+        let (daemon, process) = (self.supervise()?, self.process());
         let is_right = process.as_ref().is_some_and(|(_, path)| *path == configuration);
-        // A process that was never started, or that we stopped, has not failed.
-        let mut failure = (process.is_none() && self.told.is_some()).then_some(Failure::Ended);
-        if is_right && self.is_hung(listener)? {
-            self.end(&[Signal::KILL])?;
-            (process, failure) = (None, Some(Failure::Hung));
-        } else if is_right && self.told.as_ref() == Some(files) {
+        let failure = match listener.filter(|_| is_right) {
+            Some(listener) => self.probe(&daemon, listener)?,
+            // A process that was never started, or that we stopped, has not failed.
+            None => (process.is_none() && self.told.is_some()).then_some(Failure::Ended),
+        };
+        let is_serving = is_right && failure.is_none();
+        if is_serving && self.told.as_ref() == Some(files) {
             return Ok(None);
         }
         let offered = self.offered();
-        let kept = process.filter(|_| is_right && !has_moved(&offered, &files.leases));
+        let is_kept = is_serving && !has_moved(&offered, &files.leases);
         self.told = None;
-        if kept.is_none() {
+        if !is_kept {
             self.stop()?;
         }
-        let offered = if kept.is_some() { offered.as_str() } else { "" };
+        let offered = if is_kept { offered.as_str() } else { "" };
         self.write(&configuration, files, offered).map_err(|error| NetworkError::file(&self.dir, &error))?;
-        match kept {
+        match is_kept {
             // A process that has just exited is started next time.
-            Some((pid, _)) => kill_process(pid, Signal::HUP).unwrap_or_default(),
-            None => self.start(&configuration)?,
+            true => daemon.signal(Signal::HUP),
+            false => self.start(&configuration)?,
         }
         self.told = Some(files.clone());
         Ok(failure)
     }
 
-    fn is_hung(&mut self, listener: Option<SocketAddr>) -> Result<bool, NetworkError> {
-        let failed_checks = std::mem::take(&mut self.failed_checks) + 1;
-        if listener.map_or(Ok(true), |listener| answers(listener.ip(), listener, ANSWERS_WITHIN))? {
-            return Ok(false);
+    /// Repeats a failed query often enough for the watchdog to recognise a hang, because the driver's next run is seconds away.
+    fn probe(&mut self, daemon: &Supervised, listener: SocketAddr) -> Result<Option<Failure>, NetworkError> {
+        for _ in 0..=IDLE_PROBES_MAX {
+            let has_answered = answers(listener.ip(), listener, ANSWERS_WITHIN)?;
+            match daemon.kill_if_hung(&mut self.watchdog, has_answered) {
+                true => return Ok(Some(Failure::Hung)),
+                false if has_answered => break,
+                false if daemon.pid().is_none() => return Ok(Some(Failure::Ended)),
+                false => {}
+            }
         }
-        let is_busy = self.process().is_some_and(|(pid, _)| watchdog::is_waiting(pid));
-        if is_busy && failed_checks < BUSY_CHECKS_MAX {
-            self.failed_checks = failed_checks;
-            return Ok(false);
-        }
-        Ok(true)
+        Ok(None)
     }
 
     /// Returns every line that the running dnsmasq has ever had in `leases`, because it keeps an address
@@ -168,20 +179,15 @@ impl Dnsmasq {
         let pid = self.dir.join("pid");
         let words =
             [format!("--conf-file={}", configuration.display()), format!("--pid-file={}", pid.display())];
-        tools::run("dnsmasq", &[&words[0], &words[1]], "").map(drop)
-    }
-
-    /// Stops dnsmasq with the first of these signals that has an effect. Its files are kept.
-    fn end(&mut self, signals: &[Signal]) -> Result<(), NetworkError> {
-        self.told = None;
-        let Some((pid, _)) = self.process() else { return Ok(()) };
-        supervisor::end_blocking(pid, signals, ENDS_WITHIN)
-            .map_err(|error| NetworkError::Tool { program: "dnsmasq".into(), why: error.to_string() })
+        tools::run("dnsmasq", &[&words[0], &words[1]], "")?;
+        self.supervise().map(drop)
     }
 
     /// Stops dnsmasq and keeps its files.
     pub(crate) fn stop(&mut self) -> Result<(), NetworkError> {
-        self.end(&[Signal::TERM, Signal::KILL])
+        self.told = None;
+        let stopped = self.supervise()?.stop_blocking(ENDS_WITHIN);
+        stopped.map_err(|error| NetworkError::Tool { program: "dnsmasq".into(), why: error.to_string() })
     }
 
     pub(crate) fn remove(&mut self) -> Result<(), NetworkError> {

@@ -109,6 +109,13 @@ fn a_dnsmasq_that_hangs_is_replaced() {
         let path = lab.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
         std::fs::read_to_string(path).expect("dnsmasq runs").trim().to_string()
     };
+    // Release 0.3 writes no record for the supervisor, and leaves a stale one if it restarts dnsmasq after a rollback.
+    let before = ["1", "node"].map(pid);
+    let dir = lab.servers.servers[0].path("/run/scp/network/dns").expect("is on");
+    std::fs::remove_file(dir.join("1/dnsmasq.pid")).expect("dnsmasq is supervised");
+    std::fs::write(dir.join("node/dnsmasq.pid"), format!("{} 1", before[1])).expect("is writable");
+    lab.apply(&tenants);
+    assert_eq!(["1", "node"].map(pid), before, "both are adopted");
     for (of, reported) in [("1", "dnsmasq did not answer"), ("node", "the resolver did not answer")] {
         let hung = pid(of);
         lab.on_server(0, &format!("kill -STOP {hung}"));

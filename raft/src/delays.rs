@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use scp_model::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -93,7 +94,8 @@ impl Delays {
 
     /// How long an election may take, after `failed` elections without a winner.
     pub(crate) fn election(&self, timeout: Duration, failed: u32) -> Duration {
-        timeout * (1 << failed.min(DOUBLINGS_MAX)) + 3 * self.lock().sync.get()
+        let backoff = Backoff { first: timeout, longest: timeout * (1 << DOUBLINGS_MAX) };
+        backoff.pause(failed) + 3 * self.lock().sync.get()
     }
 }
 

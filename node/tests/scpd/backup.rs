@@ -9,7 +9,7 @@ use std::{
 
 use scp_api::{
     client::{Client, ClientError, Upload},
-    local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalInit, LocalJoin},
+    local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalJoin},
     v1,
 };
 use scp_model::{ImageId, Level, Timestamp};
@@ -20,9 +20,8 @@ use scp_node::{
 use scp_state::State;
 use uuid::Uuid;
 
-use crate::site::{eventually, process::Scpd};
+use crate::site::{PASSWORD, eventually, process::Scpd};
 
-const PASSWORD: &str = "a password of some length";
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const PASSPHRASE: &str = "what stands on the envelope";
 
@@ -50,14 +49,7 @@ async fn fill(client: &Client, dir: &Path) {
 
 async fn city_of_three(dirs: &[tempfile::TempDir]) -> Vec<Scpd> {
     let first = Scpd::start(dirs[0].path(), 1).await;
-    let order = LocalInit {
-        city: "agueda".into(),
-        country: "PT".into(),
-        node_name: None,
-        zone: None,
-        admin_password: Some(PASSWORD.into()),
-    };
-    let mut join_at = first.client().local_init(&order).await.expect("the city is founded");
+    let mut join_at = first.init().await;
     let mut servers = vec![first];
     for number in 2..=3 {
         let server = Scpd::start(dirs[number - 1].path(), number as u8).await;

@@ -1,6 +1,6 @@
 //! Tests that a request's id appears in the logs of the real binary.
 
-use scp_api::{client::ClientError, local::LocalInit};
+use scp_api::client::ClientError;
 
 use crate::site::process::Scpd;
 
@@ -9,14 +9,7 @@ async fn a_request_is_found_in_the_logs_by_the_id_that_its_answer_told() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut scpd = Scpd::start(dir.path(), 1).await;
     let client = scpd.client();
-    let order = LocalInit {
-        city: "agueda".into(),
-        country: "PT".into(),
-        node_name: None,
-        zone: None,
-        admin_password: Some("correct horse battery staple".into()),
-    };
-    client.local_init(&order).await.expect("the city is founded");
+    scpd.init().await;
     let Err(ClientError::Problem(problem)) = client.get_vm("nowhere", None).await else {
         panic!("there is no such VM");
     };

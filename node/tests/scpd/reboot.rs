@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
-use scp_api::{client::ClientError, local::LocalInit};
+use scp_api::client::ClientError;
 use scp_model::{
     NodeId, Timestamp,
     node::{Evidence, Liveness},
@@ -31,14 +31,7 @@ async fn whoever_manages_nodes_has_a_server_restarted_through_systemd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (path, noted) = (dir.path().join("systemctl"), dir.path().join("noted"));
     let scpd = Scpd::start_with(dir.path(), 1, &[("PATH", dir.path())]).await;
-    let order = LocalInit {
-        city: "agueda".into(),
-        country: "PT".into(),
-        node_name: None,
-        zone: None,
-        admin_password: Some("a password of some length".into()),
-    };
-    scpd.client().local_init(&order).await.expect("the city is founded");
+    scpd.init().await;
     let Err(ClientError::Problem(refused)) = scpd.client().restart_node("n1", false).await else {
         panic!("there is no systemctl yet");
     };

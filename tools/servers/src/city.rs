@@ -15,7 +15,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::{
-    Options, Run, Server, Servers, VmProcess, clock::POLL_EVERY, output_of, retry, run, wait_for, wait_until,
+    Operator, Options, Run, Server, Servers, VmProcess, clock::POLL_EVERY, output_of, retry, run, wait_for,
+    wait_until,
 };
 
 /// Generous timeout for waits that take seconds on an idle machine.
@@ -252,15 +253,14 @@ impl City {
 
     /// Founds a city of one node, and returns the output of `scpctl init`.
     pub fn init(&self, server: &str, city: &str, country: &str) -> Result<Value> {
-        self.ask(server, &["init", "--city", city, "--country", country])
+        let text = Shell { city: self, server }.init(city, country, &["--output", "json"])?;
+        serde_json::from_str(&text).context("`scpctl init` wrote no JSON")
     }
 
     /// Joins servers to the city of `member`, one after the other.
     pub fn join(&self, member: &str, servers: &[&str]) -> Result<()> {
-        for server in servers {
-            let created = self.ask(member, &["token", "create"])?;
-            let token = created["token"].as_str().context("token create returned no token")?;
-            self.scpctl(server, &["join", &self.server(member)?.address, token])?;
+        for &server in servers {
+            Shell { city: self, server }.join(&mut Shell { city: self, server: member }, &[])?;
         }
         Ok(())
     }
@@ -347,6 +347,18 @@ impl City {
         let names = self.servers.names();
         let ours = processes.iter().filter(|process| process.uuid == uuid);
         ours.filter_map(|process| names.get(&process.namespace).cloned()).collect()
+    }
+}
+
+/// Runs commands in the namespaces of one server.
+struct Shell<'a> {
+    city: &'a City,
+    server: &'a str,
+}
+
+impl Operator for Shell<'_> {
+    fn scpctl(&mut self, words: &[&str]) -> Result<String> {
+        self.city.scpctl(self.server, words)
     }
 }
 

@@ -6,10 +6,13 @@ use std::{
     sync::OnceLock,
 };
 
-use scp_api::client::Client;
+use scp_api::{
+    client::Client,
+    local::{LocalInit, LocalInitialised},
+};
 use scp_servers::LoopbackNode;
 
-use super::{PATIENCE, subnet::Subnet};
+use super::{PASSWORD, PATIENCE, subnet::Subnet};
 
 /// One subnet for the whole process, so that a restarted server keeps its address.
 static SUBNET: OnceLock<Subnet> = OnceLock::new();
@@ -32,6 +35,18 @@ impl Scpd {
         Self(
             tokio::task::spawn_blocking(start).await.expect("the start does not panic").expect("scpd starts"),
         )
+    }
+
+    /// Founds a city. Unlike `scpctl init`, this does not enable encryption.
+    pub async fn init(&self) -> LocalInitialised {
+        let request = LocalInit {
+            city: "agueda".into(),
+            country: "PT".into(),
+            node_name: None,
+            zone: None,
+            admin_password: Some(PASSWORD.into()),
+        };
+        self.client().local_init(&request).await.expect("the city is founded")
     }
 
     /// Returns a client that acts as the server's root.

@@ -1,6 +1,7 @@
 //! The Debian test's steps in the city: a second server, a disk, a VM with an address, and restarts under that VM.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use scp_servers::Operator;
 
 use super::server::{Server, WITHIN_S};
 
@@ -25,10 +26,7 @@ pub fn vm_of_the_release_keeps_its_disk(n1: &mut Server) -> Result<()> {
 }
 
 pub fn join(n1: &mut Server, n2: &mut Server) -> Result<()> {
-    let said = n1.type_in("scpctl token create")?;
-    let join = said.lines().find_map(|line| line.get(line.find("scpctl join ")?..));
-    let join = join.with_context(|| format!("no command is named: {said}"))?;
-    n2.type_in(&format!("{join} --zone cellar --timeout {WITHIN_S}"))?;
+    n2.join(n1, &["--zone", "cellar", "--timeout", &WITHIN_S.to_string()])?;
     // Wait for the image: encrypting it saturates the emulated CPU, so other requests would time out meanwhile.
     n1.until("scpctl image show guest | grep 'n2: held'")?;
     n1.until("scpctl node list | grep 'n2 .* up .* ago'").map(drop)

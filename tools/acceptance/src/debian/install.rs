@@ -1,6 +1,7 @@
 //! The Debian test's steps on one server: install, upgrade and purge, as `docs/operating` describes.
 
 use anyhow::{Context, Result};
+use scp_servers::Operator;
 
 use super::{
     city,
@@ -43,7 +44,7 @@ pub fn release_with_a_city(server: &mut Server) -> Result<()> {
     server.type_in(&format!("echo 'SCPD_FLAGS=--listen {}' > /etc/default/scpd", server.address))?;
     server.type_in("systemctl daemon-reload && systemctl enable --now scpd")?;
     server.until("test -S /run/scp/scpd.sock")?;
-    server.type_in("scpctl init --city agueda --country PT")?;
+    server.init("agueda", "PT", &[])?;
     server.type_in("scpctl image add /mnt/guest.qcow2 --name guest --public --wait")?;
     server.type_in("scpctl image add /mnt/tiny.img --name tiny --public --wait")?;
     // Use a small flavor, because the emulated servers are small.

@@ -8,6 +8,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
+use scp_servers::Operator;
 
 use super::{
     city, counter,
@@ -50,7 +51,7 @@ pub fn steps(servers: &mut [Server; 2]) -> Result<()> {
         install(n1)?;
         second.join().expect("typing at a server does not panic")
     })?;
-    n1.type_in("scpctl init --city agueda --country PT")?;
+    n1.init("agueda", "PT", &[])?;
     n1.type_in("scpctl image add /mnt/guest.qcow2 --name guest --wait")?;
     city::join(n1, n2)?;
     for name in ["n1", "n2"] {

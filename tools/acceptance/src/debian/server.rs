@@ -6,7 +6,7 @@
 use std::{fs::File, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{now, pause, wait_until};
+use scp_servers::{Operator, retry, wait_until};
 
 use super::disk::Machine;
 use crate::{console::Console, progress};
@@ -65,6 +65,12 @@ pub fn boot_two(machine: &Machine, processors: [&str; 2], brought: &Path, dir: &
     Ok(servers)
 }
 
+impl Operator for Server {
+    fn scpctl(&mut self, words: &[&str]) -> Result<String> {
+        self.type_in(&format!("scpctl {}", words.join(" ")))
+    }
+}
+
 impl Server {
     /// Returns a command's exit code and output. It runs without a terminal, so it neither prompts nor animates.
     fn run(&mut self, command: &str) -> Result<(u8, String)> {
@@ -115,15 +121,14 @@ impl Server {
 
     /// Repeats a command until it succeeds.
     pub fn until(&mut self, command: &str) -> Result<String> {
-        let begun = now();
         progress!("{}# until {command}", self.name);
-        loop {
-            match self.run(command)? {
-                (0, said) => return Ok(said),
-                (_, said) if begun.elapsed().as_secs() > WITHIN_S => return self.fail(command, &said),
-                (_, _) => pause(LOOK_EVERY),
-            }
-        }
+        let outcome = retry(Duration::from_secs(WITHIN_S), LOOK_EVERY, || match self.run(command) {
+            Ok((0, said)) => Ok(Ok(said)),
+            Ok((_, said)) => Err(said),
+            // A broken console is not retried.
+            Err(error) => Ok(Err(error)),
+        });
+        outcome.unwrap_or_else(|said| self.fail(command, &said))
     }
 
     /// Checks that AppArmor denied nothing in any boot. The first command proves that the journal has its messages.

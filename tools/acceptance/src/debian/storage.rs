@@ -6,6 +6,7 @@
 //! `n1` is a city of one server. `n2` has no `scpd`: it is the SAN, and the physical machine that uses an export.
 
 use anyhow::{Context, Result, ensure};
+use scp_servers::Operator;
 
 use super::{
     install::APT,
@@ -24,7 +25,7 @@ pub fn steps(servers: &mut [Server; 2]) -> Result<()> {
     let [n1, n2] = servers;
     n1.type_in(&format!("{APT} install --no-install-recommends /mnt/*.deb"))?;
     n1.until("test -S /run/scp/scpd.sock")?;
-    n1.type_in("scpctl init --city agueda --country PT")?;
+    n1.init("agueda", "PT", &[])?;
     set_up_san(n2, n1)?;
     add_lun(n1, n2)?;
     export_volume(n1, n2)?;

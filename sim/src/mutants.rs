@@ -37,7 +37,7 @@ fn stage(mutation: Mutation) -> &'static [&'static str] {
         () if BETWEEN_CITIES.contains(&mutation.place) => &["--two-cities"],
         () if NEED_POWER_CUTS.contains(&mutation.place) => &["--databases"],
         () if NEED_DATA_FAULTS.contains(&mutation.place) => &["--data-faults"],
-        () if mutation.place == "control/scheduler/src/apps.rs" => &["--apps"],
+        () if mutation.place == "control/scheduler/src/apps/rollout.rs" => &["--apps"],
         () => &[],
     }
 }

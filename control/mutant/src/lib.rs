@@ -72,7 +72,7 @@ pub const ALL: &[Mutation] = &[
     m("old-copy-votes", "raft/src/returning/mod.rs", "A node whose disk was put back takes part at once."),
     m(
         "last-instance-unguarded",
-        "control/scheduler/src/apps.rs",
+        "control/scheduler/src/apps/rollout.rs",
         "A rollout switches to new instances before they are healthy.",
     ),
     m(

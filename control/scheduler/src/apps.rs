@@ -3,30 +3,26 @@
 //! ```text
 //!  lost or overdue instances ─▶ finished ones ─▶ the rollout ─▶ the live release ─▶ tasks ─▶ scaling ─▶ cron
 //! ```
-//! - A rollout starts all new instances beside the old ones, and switches when they are healthy. Where the nodes have no room
-//!   for that, it switches to as many as fit; where none fits, it first drains one old instance, but never the last.
-//!   A release of which no instance can be placed fails after [`PLACEMENT_MINUTES_MAX`].
-//! - Instances spread over nodes and zones. One that has to leave its node, or has been unhealthy for long, is drained only
-//!   after its replacement is healthy.
 //! - Nothing of a release starts while its data is lost or is being restored.
 //! - A [`persistent`] application stops first, and then starts.
 
 mod archives;
+mod live;
 pub(crate) mod persistent;
+mod rollout;
 
 use std::cmp::Reverse;
 
 use scp_model::{
     Command, Epoch, NodeId, Resources, Subject, Timestamp, Unit,
     app::{
-        InstanceKey, PLACEMENT_MINUTES_MAX, Template,
+        InstanceKey, Template,
         cron::{MINUTE_MS, Offsets, Schedule, split_zone},
         order::{InstanceRun, Load},
-        status::{Instance, Job, ReleasePhase, TaskPhase},
+        status::{Instance, Job, TaskPhase},
     },
     backoff::Backoff,
     command::{AppStep, CancelTask, StepApp},
-    database::MemberPhase,
     explain::Obstacle,
     sandbox::Power,
     unit::Eviction,
@@ -49,8 +45,6 @@ pub const DRAIN_MS: u64 = 10_000;
 const PERSISTENT_DRAIN_MS: u64 = 250;
 /// How long a node may restart an instance's process without success.
 const UNHEALTHY_MS: u64 = 120_000;
-/// Time after which an unhealthy instance is replaced if the cause is probably a slow database or share.
-const COMMON_FAULT_MS: u64 = 15 * MINUTE_MS;
 /// Time allowed for fetching and unpacking a release, in addition to the health check's timeout.
 const FETCH_MS: u64 = 10 * MINUTE_MS;
 /// Time limit of a build. It only guards against endless loops, because the node ends an idle build and a new
@@ -70,8 +64,6 @@ pub const SCALE_UP_MS: u64 = 30_000;
 pub const SCALE_DOWN_MS: u64 = 5 * MINUTE_MS;
 /// How late a cron run may still start if it was due while there was no leader.
 const CRON_LATE_MS: u64 = 5 * MINUTE_MS;
-/// Maximum number of causes in the message of a release that found no node. `scpctl app explain` lists all.
-const CAUSES_MAX: usize = 5;
 
 pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let steps = round.state.apps().filter_map(|app| {
@@ -260,198 +252,12 @@ impl<'a> Plan<'_, 'a> {
         (0..u8::MAX).map(Job::Web).find(is_free).unwrap_or(Job::Web(u8::MAX))
     }
 
-    fn roll_out(&self, board: &mut Board<'a>) -> Option<AppStep> {
-        let number = self.app.status.next?;
-        let runs = |job: Job| self.instances().any(|(_, it)| it.job == job);
-        let job = match self.app.status.releases.get(&number)?.phase {
-            ReleasePhase::Building if !runs(Job::Build) => Job::Build,
-            ReleasePhase::Preparing if self.is_persistent(number) => {
-                return self.take_over(board, number, Job::Release);
-            }
-            ReleasePhase::Preparing if !runs(Job::Release) => Job::Release,
-            ReleasePhase::Starting if self.app.spec.power == Power::Running => {
-                return match self.is_persistent(number) {
-                    true => self.take_over(board, number, Job::Web(0)),
-                    false => self.switch_over(board, number),
-                };
-            }
-            _ => return None,
-        };
-        self.place(board, number, job).or_else(|| self.fail_if_overdue(board, number, job))
-    }
-
-    /// Fails a release that no node has been able to take for too long. Time without a leader does not count.
-    fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
-        let (state, release) = (self.round.state, self.app.status.releases.get(&number)?);
-        if self.instances().any(|(_, it)| it.release == number)
-            || state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
-        {
-            return None;
-        }
-        if let Some(root) = state.awaited_root(self.app) {
-            let why = state.root_obstacle(&root, release.created_at)?.english();
-            return Some(AppStep::FailRollout { why });
-        }
-        let root = state.archive_for(&release.template.program).and_then(|id| state.compute.images.get(&id));
-        let since = release.waiting_since.max(self.round.view.leader_since);
-        if self.age_ms(root.map_or(since, |it| since.max(it.created_at))) < PLACEMENT_MINUTES_MAX * MINUTE_MS
-        {
-            return None;
-        }
-        if let Some(awaited) = state.awaited_data(release) {
-            return Some(AppStep::FailRollout { why: awaited.english() });
-        }
-        let new = NewInstance::of(self.app, number, job)?;
-        let cause = |slot: &Slot<'a>| match new.obstacle(board, slot) {
-            Some(obstacle) => format!("{} {obstacle}", slot.node.profile.name),
-            None if local_share_of(new.template, job).is_some() => {
-                format!("{} does not serve its share", slot.node.profile.name)
-            }
-            None => format!("{} does not answer", slot.node.profile.name),
-        };
-        let causes: Vec<String> = board.slots.iter().take(CAUSES_MAX).map(cause).collect();
-        let (label, causes) = (job.label(), causes.join("; "));
-        let why =
-            format!("no node could take its instance {label} for {PLACEMENT_MINUTES_MAX} minutes: {causes}");
-        Some(AppStep::FailRollout { why })
-    }
-
-    fn switch_over(&self, board: &mut Board<'a>, number: u64) -> Option<AppStep> {
-        let status = self.app.status;
-        let (new, old) = (self.web_of(Some(number)), self.web_of(status.live));
-        if new.len() < usize::from(status.wanted)
-            && let Some(step) = self.place(board, number, self.next_web(number))
-        {
-            return Some(step);
-        }
-        if scp_mutant::on("last-instance-unguarded") && !new.is_empty() && !old.is_empty() {
-            return Some(AppStep::Promote);
-        }
-        if let Some(step) = self.relapsed(&new) {
-            return Some(step);
-        }
-        let healthy = self.serving(&new);
-        if healthy > 0 && (healthy == new.len() || self.serving(&old) == 0) {
-            return Some(AppStep::Promote);
-        }
-        let is_making_room =
-            self.instances().any(|(_, it)| it.draining_since.is_some()) || self.awaits_removal();
-        if !new.is_empty() || is_making_room {
-            return None;
-        }
-        // No node has capacity. Remove an old instance, if that frees enough and another one is serving.
-        let wanted = NewInstance::of(self.app, number, Job::Web(0))?;
-        let makes_room = |(_, instance): &&Placed<'a>| {
-            let others = self.serving(&old) - usize::from(self.is_serving(instance));
-            board.slot(instance.node).is_some_and(|slot| {
-                let freed = instance.takes.plus(self.round.state.sandbox_overhead());
-                let slot = Slot { free: slot.free.plus(freed), ..*slot };
-                (others > 0 || !instance.is_healthy()) && wanted.obstacle(board, &slot).is_none()
-            })
-        };
-        let drain = old.iter().find(makes_room).map(|(epoch, _)| AppStep::Drain(*epoch));
-        drain.filter(|_| self.has_data(number)).or_else(|| self.fail_if_overdue(board, number, Job::Web(0)))
-    }
-
-    /// Treats a new instance that was healthy and now crashes like one that never started.
-    fn relapsed(&self, new: &[Placed<'a>]) -> Option<AppStep> {
-        new.iter().find_map(|(epoch, it)| match &it.run {
-            InstanceRun::Unhealthy(why) if self.age_ms(it.since) >= UNHEALTHY_MS => {
-                Some(AppStep::Abandon { epoch: *epoch, why: why.clone() })
-            }
-            _ => None,
-        })
-    }
-
     /// The application's instances that their nodes have yet to remove.
     fn evictions(&self) -> impl Iterator<Item = &'a Eviction> + use<'a> {
         let state = self.round.state;
         let unit = |epoch| Unit::Instance(InstanceKey { app: self.app.resource.id, epoch: Epoch(epoch) });
         let all = (unit(0), NodeId(0))..=(unit(u64::MAX), NodeId(u64::MAX));
         state.derived.evictions_of.range(all).filter_map(|(unit, node)| state.evictions.get(&(*node, *unit)))
-    }
-
-    /// Whether a node that is up has yet to remove one of the application's evicted instances.
-    fn awaits_removal(&self) -> bool {
-        self.evictions().any(|it| self.round.state.nodes.get(&it.node).is_some_and(|node| node.is_up()))
-    }
-
-    /// Whether an instance has been unhealthy for so long that a new one may do better.
-    fn is_sick(&self, release: u64, instance: &Instance) -> bool {
-        let patience_ms = || if self.has_common_fault(release) { COMMON_FAULT_MS } else { UNHEALTHY_MS };
-        matches!(instance.run, InstanceRun::Unhealthy(_))
-            && self.age_ms(instance.since) >= patience_ms()
-            && !self.lacks_database(release)
-    }
-
-    /// Maintains the live release's instances, unless the next release already has web instances.
-    fn keep_live(&self, board: &mut Board<'a>) -> Option<AppStep> {
-        let status = self.app.status;
-        let number = status.live.filter(|_| self.app.spec.power == Power::Running)?;
-        if status.next.is_some_and(|next| status.web_of(next).next().is_some()) {
-            return None;
-        }
-        if let Some(share) = self.template(number)?.local_share() {
-            return self.keep_local(board, number, share);
-        }
-        if self.is_persistent(number) && !self.may_start(number) {
-            return None;
-        }
-        let (leaving, staying): (Vec<_>, Vec<_>) = self
-            .web_of(Some(number))
-            .into_iter()
-            .partition(|(epoch, it)| self.must_leave(*epoch, it) || self.is_sick(number, it));
-        let wanted = usize::from(status.wanted);
-        let may_grow = staying.len() + leaving.len() < 2 * wanted;
-        if may_grow
-            && (staying.len() < wanted || self.is_crowded(board, number, &staying))
-            && let Some(step) = self.place(board, number, self.next_web(number))
-        {
-            return Some(step);
-        }
-        if staying.iter().any(|(_, it)| it.run == InstanceRun::Starting) {
-            return None;
-        }
-        let on_same_node = |node: NodeId| staying.iter().filter(|(_, it)| it.node == node).count();
-        let surplus = staying.iter().filter(|_| staying.len() > wanted);
-        let surplus =
-            surplus.max_by_key(|(epoch, it)| (!self.is_serving(it), on_same_node(it.node), Reverse(*epoch)));
-        // Too many unhealthy instances would leave no room for a replacement.
-        let sick = leaving.iter().find(|(_, it)| !it.is_healthy() && !may_grow);
-        let replaced = leaving.first().filter(|_| self.serving(&staying) > 0);
-        let keeps_one = |(_, it): &&Placed<'a>| {
-            !it.is_healthy() || self.serving(&staying) > usize::from(self.is_serving(it))
-        };
-        replaced.or(sick).or(surplus.filter(keeps_one)).map(|(epoch, _)| AppStep::Drain(*epoch))
-    }
-
-    /// Whether a database of the release has no working primary. A new instance would be no healthier than the old one.
-    fn lacks_database(&self, release: u64) -> bool {
-        let bindings =
-            self.app.status.releases.get(&release).into_iter().flat_map(|it| it.template.databases.values());
-        let mut databases = bindings.filter_map(|it| self.round.state.storage.databases.get(&it.database));
-        databases.any(|it| it.members.values().all(|member| member.phase != MemberPhase::Serving))
-    }
-
-    /// Whether a release with a database or a share is unhealthy on several nodes, and healthy on none.
-    fn has_common_fault(&self, release: u64) -> bool {
-        let (web, release) = (self.web_of(Some(release)), self.app.status.releases.get(&release));
-        release.is_some_and(|it| it.template.has_services())
-            && web.iter().all(|(_, it)| !it.is_healthy())
-            && web.iter().any(|(_, it)| it.node != web[0].1.node)
-    }
-
-    /// Whether adding an instance and then removing one would spread the instances better.
-    fn is_crowded(&self, board: &Board<'a>, release: u64, staying: &[Placed<'a>]) -> bool {
-        let Some(new) = NewInstance::of(self.app, release, Job::Web(0)) else { return false };
-        let most = staying.iter().map(|(_, it)| new.mates_on(it.node)).max().unwrap_or(0);
-        let status = self.app.status;
-        let is_steady = staying.len() == usize::from(status.wanted) && self.serving(staying) == staying.len();
-        // Do not rebalance after a failure: only the last failed node is remembered, so the instance would
-        // alternate between two bad nodes.
-        let is_calm = status.next.is_none() && status.failures.is_none();
-        let is_emptier = |node: NodeId| new.mates_on(node) + 1 < most;
-        most > 1 && is_steady && is_calm && self.node_for(board, new).is_some_and(is_emptier)
     }
 
     fn start_task(&self, board: &mut Board<'a>) -> Option<AppStep> {

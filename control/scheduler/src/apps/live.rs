@@ -1,0 +1,104 @@
+//! The steps that maintain the instances of an application's live release.
+//!
+//! Instances spread over nodes and zones. One that has to leave its node, or has been unhealthy for long, is drained only
+//! after its replacement is healthy.
+
+use std::cmp::Reverse;
+
+use scp_model::{
+    NodeId,
+    app::{
+        cron::MINUTE_MS,
+        order::InstanceRun,
+        status::{Instance, Job},
+    },
+    command::AppStep,
+    database::MemberPhase,
+    sandbox::Power,
+};
+
+use super::{NewInstance, Placed, Plan, UNHEALTHY_MS};
+use crate::board::Board;
+
+/// Time after which an unhealthy instance is replaced if the cause is probably a slow database or share.
+const COMMON_FAULT_MS: u64 = 15 * MINUTE_MS;
+
+impl<'a> Plan<'_, 'a> {
+    /// Whether an instance has been unhealthy for so long that a new one may do better.
+    pub(super) fn is_sick(&self, release: u64, instance: &Instance) -> bool {
+        let patience_ms = || if self.has_common_fault(release) { COMMON_FAULT_MS } else { UNHEALTHY_MS };
+        matches!(instance.run, InstanceRun::Unhealthy(_))
+            && self.age_ms(instance.since) >= patience_ms()
+            && !self.lacks_database(release)
+    }
+
+    /// Maintains the live release's instances, unless the next release already has web instances.
+    pub(super) fn keep_live(&self, board: &mut Board<'a>) -> Option<AppStep> {
+        let status = self.app.status;
+        let number = status.live.filter(|_| self.app.spec.power == Power::Running)?;
+        if status.next.is_some_and(|next| status.web_of(next).next().is_some()) {
+            return None;
+        }
+        if let Some(share) = self.template(number)?.local_share() {
+            return self.keep_local(board, number, share);
+        }
+        if self.is_persistent(number) && !self.may_start(number) {
+            return None;
+        }
+        let (leaving, staying): (Vec<_>, Vec<_>) = self
+            .web_of(Some(number))
+            .into_iter()
+            .partition(|(epoch, it)| self.must_leave(*epoch, it) || self.is_sick(number, it));
+        let wanted = usize::from(status.wanted);
+        let may_grow = staying.len() + leaving.len() < 2 * wanted;
+        if may_grow
+            && (staying.len() < wanted || self.is_crowded(board, number, &staying))
+            && let Some(step) = self.place(board, number, self.next_web(number))
+        {
+            return Some(step);
+        }
+        if staying.iter().any(|(_, it)| it.run == InstanceRun::Starting) {
+            return None;
+        }
+        let on_same_node = |node: NodeId| staying.iter().filter(|(_, it)| it.node == node).count();
+        let surplus = staying.iter().filter(|_| staying.len() > wanted);
+        let surplus =
+            surplus.max_by_key(|(epoch, it)| (!self.is_serving(it), on_same_node(it.node), Reverse(*epoch)));
+        // Too many unhealthy instances would leave no room for a replacement.
+        let sick = leaving.iter().find(|(_, it)| !it.is_healthy() && !may_grow);
+        let replaced = leaving.first().filter(|_| self.serving(&staying) > 0);
+        let keeps_one = |(_, it): &&Placed<'a>| {
+            !it.is_healthy() || self.serving(&staying) > usize::from(self.is_serving(it))
+        };
+        replaced.or(sick).or(surplus.filter(keeps_one)).map(|(epoch, _)| AppStep::Drain(*epoch))
+    }
+
+    /// Whether a database of the release has no working primary. A new instance would be no healthier than the old one.
+    fn lacks_database(&self, release: u64) -> bool {
+        let bindings =
+            self.app.status.releases.get(&release).into_iter().flat_map(|it| it.template.databases.values());
+        let mut databases = bindings.filter_map(|it| self.round.state.storage.databases.get(&it.database));
+        databases.any(|it| it.members.values().all(|member| member.phase != MemberPhase::Serving))
+    }
+
+    /// Whether a release with a database or a share is unhealthy on several nodes, and healthy on none.
+    fn has_common_fault(&self, release: u64) -> bool {
+        let (web, release) = (self.web_of(Some(release)), self.app.status.releases.get(&release));
+        release.is_some_and(|it| it.template.has_services())
+            && web.iter().all(|(_, it)| !it.is_healthy())
+            && web.iter().any(|(_, it)| it.node != web[0].1.node)
+    }
+
+    /// Whether adding an instance and then removing one would spread the instances better.
+    fn is_crowded(&self, board: &Board<'a>, release: u64, staying: &[Placed<'a>]) -> bool {
+        let Some(new) = NewInstance::of(self.app, release, Job::Web(0)) else { return false };
+        let most = staying.iter().map(|(_, it)| new.mates_on(it.node)).max().unwrap_or(0);
+        let status = self.app.status;
+        let is_steady = staying.len() == usize::from(status.wanted) && self.serving(staying) == staying.len();
+        // Do not rebalance after a failure: only the last failed node is remembered, so the instance would
+        // alternate between two bad nodes.
+        let is_calm = status.next.is_none() && status.failures.is_none();
+        let is_emptier = |node: NodeId| new.mates_on(node) + 1 < most;
+        most > 1 && is_steady && is_calm && self.node_for(board, new).is_some_and(is_emptier)
+    }
+}

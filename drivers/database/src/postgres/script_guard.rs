@@ -3,7 +3,7 @@
 //! The script runs as the superuser, with the extension's schema on its search path, and tenants own that schema. A function,
 //! operator or type there could be a better match for a name in the script than the intended one. So the installation is refused
 //! while such an object exists, and none can be created, renamed or moved between that check and the end of the transaction.
-//! A script with dynamic SQL can compose any name, so its installation tolerates only tables and their array types.
+//! A script with dynamic SQL can compose any name, so it tolerates only tables whose types cannot run a tenant's code.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -21,7 +21,7 @@ use super::column;
 /// Statements that lock the catalogs. Revoking `CREATE` would not suffice, because the schema's owner can
 /// grant it again.
 const LOCK: &str = "SET LOCAL lock_timeout = '1s';
-    LOCK pg_namespace, pg_proc, pg_operator, pg_type IN SHARE ROW EXCLUSIVE MODE";
+    LOCK pg_namespace, pg_proc, pg_operator, pg_type, pg_attribute, pg_cast IN SHARE ROW EXCLUSIVE MODE";
 const WRITERS: &str = "
     SELECT transactionid FROM pg_locks JOIN pg_stat_activity USING (pid)
     WHERE locktype = 'transactionid' AND granted AND datname = current_database() AND pid <> pg_backend_pid()";
@@ -29,6 +29,19 @@ const WRITERS: &str = "
 const REWRITTEN_BY_POSTGIS: &str = "
     SELECT p.oid::regprocedure FROM pg_proc p JOIN pg_roles r ON r.oid = proowner AND NOT rolsuper
     WHERE proname ~ 'deprecated.by.postgis' LIMIT 1";
+/// The objects that a name can resolve to, and whether using one can run a tenant's code. A call with one argument can also
+/// resolve to a cast to the type of that name, except to a row type. A row type and its array type run code through casts and
+/// through the types of columns, such as domains; then the row type is listed for both.
+const OBJECTS: &str = "
+    WITH casts AS (SELECT unnest(ARRAY[castsource, casttarget]) FROM pg_cast)
+    SELECT proname, pronamespace, proowner, true FROM pg_proc
+    UNION SELECT oprname, oprnamespace, oprowner, true FROM pg_operator
+    UNION SELECT typname, typnamespace, typowner, typelem = 0 FROM pg_type WHERE typtype <> 'c'
+    UNION SELECT typname, typnamespace, typowner, true FROM pg_type t WHERE typtype = 'c' AND (
+        t.oid IN (TABLE casts) OR t.typarray IN (TABLE casts) OR t.typrelid IN (
+            SELECT attrelid FROM pg_attribute JOIN pg_type c ON c.oid = atttypid
+            JOIN pg_roles r ON r.oid = c.typowner AND NOT rolsuper
+            WHERE c.typtype <> 'e' OR c.oid IN (TABLE casts)))";
 const WRITERS_END_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of objects that a refusal names, so that a clipped report still has the remedy.
@@ -110,13 +123,8 @@ pub(super) async fn check_objects(
         )));
     }
     let (needed, scripts) = (with_needed(extension), scripts.to_owned());
-    // A call with one argument can also resolve to a cast to the type of that name, except to a row type.
     let objects = format!(
-        "{needed} SELECT object.name FROM (
-            SELECT proname, pronamespace, proowner, false FROM pg_proc
-            UNION SELECT oprname, oprnamespace, oprowner, false FROM pg_operator
-            UNION SELECT typname, typnamespace, typowner, typelem <> 0 FROM pg_type WHERE typtype <> 'c'
-        ) object (name, namespace, owner, is_array)
+        "{needed} SELECT object.name FROM ({OBJECTS}) object (name, namespace, owner, runs_code)
         JOIN pg_roles ON pg_roles.oid = owner AND NOT rolsuper JOIN pg_namespace n ON n.oid = namespace
         WHERE (nspname = {} OR nspname IN (SELECT schema FROM needed)
             OR n.oid IN (SELECT extnamespace FROM pg_extension JOIN needed ON extname = needed.name))",
@@ -126,10 +134,7 @@ pub(super) async fn check_objects(
     if names.is_empty() {
         return Ok(());
     }
-    let composable = match step {
-        Step::Install => column(client, &format!("{objects} AND NOT is_array")).await?,
-        Step::Update => Vec::new(),
-    };
+    let composable = column(client, &format!("{objects} AND runs_code")).await?;
     // An update can run any of the scripts. The empty version selects them all, because no script has it.
     let version = match step {
         Step::Install => "version",
@@ -142,8 +147,8 @@ pub(super) async fn check_objects(
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "its script runs as the superuser, and could call these functions, operators or types of the database's users: {}. \
-         Move them to another schema until it is installed",
+        "its script runs as the superuser, and could use these functions, operators, types or tables of the database's users: {}. \
+         Move them to another schema until the script has run",
         used[..used.len().min(NAMED_MAX)].join(", ")
     )))
 }

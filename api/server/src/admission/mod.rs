@@ -5,7 +5,7 @@ pub(crate) mod image;
 pub(crate) mod import;
 pub(crate) mod resource;
 
-use scp_model::ProjectId;
+use scp_model::{Command, ProjectId, ResourceKey, resource::Of, site::Certificate};
 
 use crate::{
     authorize::{Action, Scope},
@@ -23,5 +23,32 @@ pub(crate) fn may_snapshot(call: &Call, project: ProjectId) -> Result<(), Proble
 pub(crate) fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
     call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
         problem.remedy("Ask an operator: a share's contents come from an image or a backup only with an operator's consent.")
+    })
+}
+
+/// Checks the permission to give a project a host name that it does not have. The project gets that name's
+/// visitors, and a certificate that they trust.
+pub(crate) fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Problem> {
+    let (spec, project) = match command {
+        Command::CreateResource(it) => (&it.spec, it.project),
+        Command::ChangeResource(it) => {
+            let key = ResourceKey { kind: it.spec.kind(), id: it.id };
+            (&it.spec, call.state.resources.get(&key).and_then(|before| before.project))
+        }
+        _ => return Ok(()),
+    };
+    let routed = spec.site().into_iter().flat_map(|site| &site.routes).map(|route| &route.host);
+    let mut hosts = routed.chain(Certificate::of(spec).map(|it| &it.host));
+    let new = hosts.find(|host| !call.state.takers_of(host).any(|(_, taker)| taker.project == project));
+    let Some(host) = new else { return Ok(()) };
+    if !call.allowed(Action::CityResourceManage, Scope::City) {
+        // Report first what an administrator could not do either.
+        call.try_out(command.clone())?;
+    }
+    call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
+        problem.remedy(format!(
+            "Leave out {host}, which is new to this project, or ask an administrator to add its first route: \
+             scpctl app route add NAME {host}"
+        ))
     })
 }

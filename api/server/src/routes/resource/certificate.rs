@@ -13,6 +13,7 @@ use scp_state::State;
 
 use super::{Look, Served, shown_as};
 use crate::{
+    admission::may_take_hosts,
     authorize::{Action, Scope},
     body::Body,
     call::{Answer, Call},
@@ -118,6 +119,7 @@ pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::Certificat
         None => Command::CreateResource(Box::new(CreateResource { id, name, project, spec })),
     };
     if call.repeated().is_none_or(|answer| answer.is_err()) {
+        may_take_hosts(&call, &command)?;
         call.commit(command).await?;
     }
     let key = ResourceKey { kind: Kind::Certificate, id };

@@ -52,7 +52,7 @@ pub(super) use crate::admission::resource::actions;
 pub use crate::admission::resource::{Look, Made, Served};
 use crate::{
     Server,
-    admission::resource::scope,
+    admission::{may_take_hosts, resource::scope},
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
@@ -272,7 +272,9 @@ async fn create<T: Made>(
     if point_in_time::is_needed(&call, &create) {
         Box::pin(point_in_time::start(&mut call, create)).await?;
     } else {
-        call.commit(Command::CreateResource(Box::new(create))).await?;
+        let command = Command::CreateResource(Box::new(create));
+        may_take_hosts(&call, &command)?;
+        call.commit(command).await?;
     }
     let key = ResourceKey { kind: T::KIND, id };
     let made = call.state.resources.get(&key);
@@ -312,7 +314,9 @@ async fn change<T: Served>(
     T::of(&spec).map_or(Ok(()), |after| before.is_safe_change(&call.state, resource, after, &body))?;
     call.labels = labels;
     let change = ChangeResource { id: key.id, basis, spec };
-    call.commit(Command::ChangeResource(Box::new(change))).await?;
+    let command = Command::ChangeResource(Box::new(change));
+    may_take_hosts(&call, &command)?;
+    call.commit(command).await?;
     reverts::wait(&mut call, reverted.as_slice()).await?;
     shown_again::<T>(&call, key)
 }

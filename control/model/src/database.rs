@@ -459,6 +459,10 @@ pub struct MemberHealth {
     /// The revision that the member was told to update to, if that lacks the engine or one of the database's extensions.
     #[serde(default, with = "Since::<4>")]
     pub refused_root: Option<Digest>,
+    /// The member has started from the files of a running engine. A power cut leaves those, but so does the
+    /// restore of a snapshot, so its log may lack commits that it had acknowledged.
+    #[serde(default, with = "Since::<4>")]
+    pub is_unverified: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

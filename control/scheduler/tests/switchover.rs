@@ -130,3 +130,46 @@ fn explain_does_not_count_a_failing_member() {
     let summary = scp_scheduler::explain_copies(&town.state, key).expect("it exists").summary;
     assert!(summary.contains("2 of 3 members") && summary.contains("it does not answer"), "{summary}");
 }
+
+fn halted(offset: u64) -> MemberRun {
+    MemberRun::Halted(Position { timeline: 1, offset })
+}
+
+fn unverified() -> MemberHealth {
+    MemberHealth { is_unverified: true, ..MemberHealth::default() }
+}
+
+#[test]
+fn a_primary_that_may_be_restored_continues_only_if_no_replica_is_ahead() {
+    let (mut town, former, [first, second]) = serving();
+    town.rise_to(4);
+    // The first report starts the choice, and the second one has its revision.
+    report_health(&mut town, former, halted(5), unverified());
+    report_health(&mut town, former, halted(5), unverified());
+    report(&mut town, first, halted(5));
+    assert_eq!(town.state.storage.databases[&SHOP].primary, None);
+    for (node, run, chosen) in
+        [(second, halted(6), second), (second, halted(5), former), (former, halted(5), first)]
+    {
+        let mut town = town.clone();
+        report(&mut town, node, run);
+        assert_eq!(town.state.storage.databases[&SHOP].primary, Some(chosen));
+    }
+    report(&mut town, second, failing());
+    report(&mut town, first, halted(5));
+    assert_eq!(town.state.storage.databases[&SHOP].primary, Some(former), "a broken member is not awaited");
+}
+
+#[test]
+fn replicas_that_may_be_restored_wait_for_a_former_primary_that_is_up() {
+    let (mut town, former, replicas) = serving();
+    town.rise_to(4);
+    report_health(&mut town, former, halted(6), unverified());
+    report(&mut town, former, MemberRun::Starting);
+    for node in replicas {
+        report_health(&mut town, node, halted(5), unverified());
+    }
+    assert_eq!(town.state.storage.databases[&SHOP].primary, None);
+    report(&mut town, former, halted(6));
+    assert_eq!(town.state.storage.databases[&SHOP].primary, Some(former));
+}

@@ -95,6 +95,8 @@ struct Member {
     settle_at: Instant,
     /// The member's role in the last iteration of its loop.
     role: Role,
+    /// When the unverified member joined the choice of a primary.
+    compared_since: Option<Instant>,
     outage: Option<Outage>,
     sequence: Sequence,
     /// Whether the other members have been queried for this member's sequence number.
@@ -153,6 +155,7 @@ impl Member {
             warning: None,
             settle_at: Instant::now(),
             role: Role::Halted,
+            compared_since: None,
             outage: None,
             has_recalled: false,
             is_stale: false,
@@ -203,7 +206,10 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         let engine = self.shared_engine();
+        self.update_verification(order)?;
+        let is_unverified = self.note().is_unverified;
         match &order.role {
+            Role::Primary { .. } if is_unverified => self.halt(&*engine, order).await,
             Role::Primary { acks, confirmed, others, may_be_alone, .. } => {
                 if order.is_restoring && !std::mem::replace(&mut self.has_announced_restore, true) {
                     return Ok(MemberRun::Starting);
@@ -265,6 +271,7 @@ impl Member {
             root: self.site.as_ref().and_then(|site| site.programs.root.digest()?.parse().ok()),
             upgrade: self.upgrade_report.clone(),
             refused_root: self.refused_root,
+            is_unverified: self.note.as_ref().is_some_and(|note| note.is_unverified),
             ..self.monitor.health()
         }
     }

@@ -30,6 +30,8 @@ pub(crate) struct Note {
     pub(crate) was_primary: bool,
     /// `pg_rewind` has started, and its changes are not synced. If it is interrupted, the data is inconsistent.
     pub(crate) is_rewinding: bool,
+    /// See [`scp_model::database::MemberHealth::is_unverified`].
+    pub(crate) is_unverified: bool,
     pub(crate) timeline: u64,
     /// The requested restart count when the engine last started.
     pub(crate) restarts: u64,

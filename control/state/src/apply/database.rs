@@ -15,6 +15,8 @@
 //! - **Only one of two primaries can acknowledge writes.** The members that confirmed the former primary's writes stop following
 //!   it before a new one is chosen. The former primary then waits for their acknowledgements indefinitely.
 //! - The new primary has every acknowledged write: it is the most advanced of all members that could have them.
+//! - An unverified member may have been restored, so its position counts only beside those of all reachable members. An
+//!   unverified primary starts that comparison by halting.
 //! - A member's report about others is valid only for the revision that it acts on. A superseded report is sent again.
 //!
 //! While the members that could have all data are unavailable, no primary is chosen: the database waits, and resumes
@@ -323,6 +325,7 @@ impl Change<'_> {
                 }
                 self.members_synced(id, level, lost);
             }
+            MemberRun::Halted(_) if is_primary && fact.health.is_unverified => self.halt(id, false),
             MemberRun::Halted(position) if status.primary.is_none() => {
                 member.position = Some(*position);
                 // The former primary has stopped gracefully, and the others have replicated all of its log;
@@ -407,9 +410,23 @@ impl Change<'_> {
     }
 }
 
-fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
+/// Whether an unverified member may lack commits of a reachable member that has not reported its position.
+/// The unverified member limits the wait, by clearing its flag.
+fn awaits_comparison(state: &State, status: &DatabaseStatus) -> bool {
+    let holders = || {
+        let nodes = status.confirmed().chain(status.former);
+        let up = nodes.filter(|node| state.nodes.get(node).is_some_and(Node::is_up));
+        up.filter_map(|node| status.members.get(&node))
+    };
+    let works = |member: &Member| member.phase != MemberPhase::Failing;
+    // A failing member that is unverified has just started, and its failure is often brief.
+    holders().any(|it| it.health.is_unverified && works(it))
+        && holders().any(|it| it.position.is_none() && (it.health.is_unverified || works(it)))
+}
+
+pub(super) fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
     let (database, status) = known(state, id).ok()?;
-    if status.primary.is_some() {
+    if status.primary.is_some() || awaits_comparison(state, status) {
         return None;
     }
     let node = |node: &NodeId| state.nodes.get(node);
@@ -418,7 +435,9 @@ fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
     let said = status.members.iter().filter_map(|(node, member)| Some((*node, member.position?)));
     let said: Vec<(NodeId, Position)> = said.collect();
     let stopped = status.former.and_then(position);
-    if status.is_planned {
+    let unverified_former =
+        status.former.filter(|former| status.members.get(former).is_some_and(|it| it.health.is_unverified));
+    if status.is_planned && unverified_former.is_none() {
         let stopped = stopped?;
         let ready = said.into_iter().filter(|(node, at)| Some(*node) != status.former && *at >= stopped);
         let leaves = |it: &Node| {
@@ -432,7 +451,10 @@ fn successor(state: &State, id: ResourceId) -> Option<NodeId> {
     if !all_said && stopped.is_none() && !scp_mutant::on("first-standby-wins") {
         return None;
     }
-    let furthest = said.into_iter().max_by_key(|(node, at)| (*at, Some(*node) != status.former, *node));
+    // A former primary loses a tie, unless it has only restarted.
+    let furthest = said.into_iter().max_by_key(|(node, at)| {
+        (*at, Some(*node) == unverified_former, Some(*node) != status.former, *node)
+    });
     furthest.map(|(node, _)| node)
 }
 

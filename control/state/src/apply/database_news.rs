@@ -6,7 +6,10 @@ use scp_model::{
     fact::{MemberFact, MemberRun},
 };
 
-use super::{check::clipped, database::known};
+use super::{
+    check::clipped,
+    database::{known, successor},
+};
 use crate::{State, limits::MESSAGE_BYTES_MAX};
 
 /// Interval at which the progress of a database's continuous backups is reported.
@@ -47,7 +50,11 @@ impl State {
                     || level.iter().any(is_new)
                     || away > 0 && is_enough
             }
-            MemberRun::Halted(position) => status.primary.is_none() && member.position != Some(*position),
+            MemberRun::Halted(position) => match status.primary {
+                Some(primary) => primary == node && fact.health.is_unverified,
+                // A repeated report completes the choice after an awaited member has failed.
+                None => member.position != Some(*position) || successor(self, fact.database).is_some(),
+            },
             MemberRun::Following(_) | MemberRun::Starting | MemberRun::Failing(_) => false,
         }
     }

@@ -190,6 +190,7 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         self.outage = None;
+        self.keep(|note| note.is_unverified = false)?;
         self.retain_unarchived_log(order);
         let is_asked = self.note().restarts < order.restarts || self.is_restart_due(order);
         let is_replaced = self.has_new_program() || engine.needs_renewal();

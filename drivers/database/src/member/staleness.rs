@@ -1,14 +1,25 @@
 //! Checks that a member's data has everything that the member has acknowledged. See [`sequence`](super::sequence).
+//!
+//! Sequence numbers miss a snapshot of the member's last second. Such a snapshot has the files of a running engine, so a member
+//! that starts from those is *unverified* until it follows a primary, or the state has compared its log with the others'.
 
-use std::{fs, io};
+use std::{fs, io, time::Duration};
 
-use scp_model::op::EnsureMember;
+use scp_model::{
+    Level, NodeId,
+    op::{Acks, EnsureMember, Role},
+};
+use tokio::time::Instant;
 
 use super::Member;
 use crate::{engine::Engine, witness::Witnesses};
 
 /// With this file in a member's directory, an administrator forces stale data to be used.
 const ACCEPT_STALE: &str = "accept-older-data";
+/// Both engines keep this file beside their data while they run.
+const ENGINE_PID: &str = "run/pid";
+/// How long an unverified member has the choice of a primary wait for the other members' positions.
+const COMPARED_WITHIN: Duration = Duration::from_secs(60);
 
 impl Member {
     /// Stops the engine if its data is stale.
@@ -16,11 +27,9 @@ impl Member {
         // Query the other members only if the engine is stopped, because a running engine has had its data in
         // use all the time.
         if !self.has_recalled && !engine.is_running() {
-            let (witnesses, nodes) = (self.witnesses(order), self.place.vaults.nodes.clone());
-            let is_up = |node| {
-                let up = &nodes.borrow().up;
-                up.is_empty() || up.iter().any(|place| place.node == node)
-            };
+            let was_running = self.current_site().data.join(ENGINE_PID).symlink_metadata().is_ok();
+            self.keep(|note| note.is_unverified |= was_running && order.level >= Level::FOURTH)?;
+            let (witnesses, is_up) = (self.witnesses(order), self.liveness());
             self.sequence.recall(&witnesses, is_up).await?;
         }
         self.has_recalled = true;
@@ -36,6 +45,35 @@ impl Member {
             engine.stop().await?;
         }
         Ok(())
+    }
+
+    /// Returns a test of whether a node is up. Every node is, until the first list of nodes has arrived.
+    fn liveness(&self) -> impl Fn(NodeId) -> bool + use<> {
+        let nodes = self.place.vaults.nodes.clone();
+        move |node| {
+            let up = &nodes.borrow().up;
+            up.is_empty() || up.iter().any(|place| place.node == node)
+        }
+    }
+
+    /// Clears `is_unverified` when the comparison of logs has ended, or is impossible.
+    pub(super) fn update_verification(&mut self, order: &EnsureMember) -> io::Result<()> {
+        if !self.note().is_unverified {
+            return Ok(());
+        }
+        let is_over = match &order.role {
+            Role::Primary { acks, confirmed, .. } => {
+                let (is_chosen, is_async) = (self.compared_since.is_some(), *acks == Acks::Primary);
+                is_chosen || is_async || !confirmed.iter().copied().any(self.liveness())
+            }
+            Role::Halted => self.compared_since.get_or_insert_with(Instant::now).elapsed() > COMPARED_WITHIN,
+            Role::Replica { .. } | Role::Dormant => {
+                self.compared_since = None;
+                false
+            }
+        };
+        let is_unverified = !is_over && self.require_data(order).is_ok();
+        self.keep(|note| note.is_unverified = is_unverified)
     }
 
     pub(super) fn witnesses(&self, order: &EnsureMember) -> Witnesses {

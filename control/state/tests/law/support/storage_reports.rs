@@ -57,6 +57,7 @@ fn member_report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             needs_restart,
             is_encrypted,
             is_outdated,
+            is_unverified: line.setting("unverified").is_some(),
             refused_root: line.setting("refused").map(|_| apps::content(line).digest),
             upgrade,
             ..MemberHealth::default()

@@ -15,6 +15,7 @@
 //! - A takeover is a pause: clients repeat their requests, and file handles are the same on every node.
 //! - Appends of different nodes do not overwrite each other: see `append_lock`. Those of VMs can.
 //! - A repeated removal or renaming does not touch a newer file of the same name.
+//! - Of two exclusive creations of a file or directory, at most one succeeds. A retry that cannot tell gets `EEXIST`.
 //! - Only a blank volume is formatted: see `server::filesystem`.
 //! - An export talks to one head only. A file system with cached blocks never meets a later head.
 //! - A process that uses the file system directly ends before the server does, and before its disk can fail.

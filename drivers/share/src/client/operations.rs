@@ -26,9 +26,6 @@ use crate::rpc::is_change;
 const NAME_BYTES_MAX: usize = 255;
 /// Size of a directory listing request, which is about what the kernel takes at once.
 const LISTING_BYTES: u32 = 24 << 10;
-/// The nanoseconds of a [`marked`] access time end with these digits.
-const MARK: u32 = 7_777;
-const MARK_STEP: u32 = 10_000;
 
 /// Calls a procedure. The details of a failure are not read.
 macro_rules! call {
@@ -71,12 +68,14 @@ fn with_mode(mode: u32) -> sattr3 {
     sattr3 { mode: Nfs3Option::Some(mode & 0o7777), ..sattr3::default() }
 }
 
-/// Returns attributes by which a retried CREATE recognises the file that it has created. An exclusive CREATE
-/// would not do: a server that fails in the middle of one leaves the file without its verifier.
+/// Returns attributes with a random access time, by which a retried creation recognises its own entry.
+///
+/// A retry that finds any other access time fails with `EEXIST`. The entry may still be its own, because a
+/// server makes a name durable before its times, but it looks like one that was granted to another client. The
+/// verifier of an exclusive CREATE is lost in the same way.
 fn marked(mode: u32) -> (sattr3, nfstime3) {
     let seconds = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs() as u32);
-    let mark =
-        nfstime3 { seconds, nseconds: crate::random() % (1_000_000_000 / MARK_STEP) * MARK_STEP + MARK };
+    let mark = nfstime3 { seconds, nseconds: crate::random() % 1_000_000_000 };
     (sattr3 { atime: set_atime::SET_TO_CLIENT_TIME(mark), ..with_mode(mode) }, mark)
 }
 
@@ -226,34 +225,12 @@ impl Share {
                 // Try again: another node has removed the file, or it was lost with a server that had not
                 // confirmed it.
                 Err(Errno::NOENT | Errno::STALE) => {}
-                Ok(entry) if flags & libc::O_EXCL != 0 => return self.claim(entry, mark).await,
+                Ok(entry) if flags & libc::O_EXCL != 0 && entry.attributes.atime != mark => {
+                    return Err(Errno::EXIST);
+                }
                 opened => return opened,
             }
         }
-    }
-
-    /// Decides whether a retried creation has made this entry. A server that fails in the middle of one leaves
-    /// no mark, so the first node to add its own wins.
-    async fn claim(&self, mut entry: Entry, mark: nfstime3) -> Result<Entry> {
-        let is_marked = |it: &fattr3| it.atime.nseconds % MARK_STEP == MARK;
-        while !is_marked(&entry.attributes) {
-            let (mut lock, handle) = (self.nfs.append_lock(entry.inode).await, entry.handle.clone());
-            let add_mark = async {
-                let found = self.attributes_of(handle.clone()).await?;
-                let own = sattr3 { atime: set_atime::SET_TO_CLIENT_TIME(mark), ..sattr3::default() };
-                if is_marked(&found) {
-                    Ok(found.atime)
-                } else {
-                    self.set_attributes_of(handle, own).await.map(|_| mark)
-                }
-            };
-            tokio::select! {
-                biased;
-                () = lock.lost() => {}
-                winner = add_mark => entry.attributes.atime = winner?,
-            }
-        }
-        if entry.attributes.atime == mark { Ok(entry) } else { Err(Errno::EXIST) }
     }
 
     /// Opens a file that an earlier attempt or another node has created.
@@ -278,7 +255,9 @@ impl Share {
         let arguments = nfs3::MKDIR3args { where_: self.place(name).await?, attributes };
         match call!(self, NFSPROC3_MKDIR, arguments => MKDIR3resok).unless_repeated(Errno::EXIST)? {
             Some(_) => self.lookup(name).await,
-            None => self.claim(self.lookup(name).await?, mark).await,
+            None => {
+                Some(self.lookup(name).await?).filter(|it| it.attributes.atime == mark).ok_or(Errno::EXIST)
+            }
         }
     }
 
@@ -290,20 +269,29 @@ impl Share {
             _ => return Err(Errno::PERM),
         };
         let arguments = nfs3::MKNOD3args { where_: self.place(name).await?, what };
-        call!(self, NFSPROC3_MKNOD, arguments => MKNOD3resok).unless_repeated(Errno::EXIST)?;
+        call!(self, NFSPROC3_MKNOD, arguments => MKNOD3resok).result?;
         self.lookup(name).await
     }
 
     pub async fn symlink(&self, name: &Name, target: Vec<u8>) -> Result<Entry> {
         let symlink =
-            nfs3::symlinkdata3 { symlink_attributes: with_mode(0o777), symlink_data: target.into() };
+            nfs3::symlinkdata3 { symlink_attributes: with_mode(0o777), symlink_data: target.clone().into() };
         let arguments = nfs3::SYMLINK3args { where_: self.place(name).await?, symlink };
-        call!(self, NFSPROC3_SYMLINK, arguments => SYMLINK3resok).unless_repeated(Errno::EXIST)?;
-        self.lookup(name).await
+        let made = call!(self, NFSPROC3_SYMLINK, arguments => SYMLINK3resok).unless_repeated(Errno::EXIST)?;
+        let entry = self.lookup(name).await?;
+        // After a retry, the name may belong to another client's entry.
+        let is_own = made.is_some()
+            || (entry.attributes.type_ == ftype3::NF3LNK
+                && self.target_of(entry.handle.clone()).await? == target);
+        if is_own { Ok(entry) } else { Err(Errno::EXIST) }
     }
 
     pub async fn read_link(&self, inode: u64) -> Result<Vec<u8>> {
-        let arguments = nfs3::READLINK3args { symlink: self.handle(inode).await? };
+        self.target_of(self.handle(inode).await?).await
+    }
+
+    async fn target_of(&self, symlink: nfs_fh3) -> Result<Vec<u8>> {
+        let arguments = nfs3::READLINK3args { symlink };
         Ok(call!(self, NFSPROC3_READLINK, arguments => READLINK3resok).result?.data.0.into_owned())
     }
 

@@ -152,20 +152,26 @@ pub fn a_repeated_call_spares_a_newer_file_of_the_same_name(rig: &mut Rig) {
     }
     assert_eq!(fs::read_to_string(there.join("moved")).unwrap(), "old");
 
-    // A retried creation claims an entry that a failed server left unmarked, so another node's retry is refused.
-    for (procedure, script) in
-        [(NFS_PROGRAM::NFSPROC3_CREATE, "set -C; : >"), (NFS_PROGRAM::NFSPROC3_MKDIR, "mkdir")]
-    {
-        let name = format!("lock-{}", procedure as u32);
-        let is_marked = || fs::metadata(there.join(&name)).is_ok_and(|it| it.atime_nsec() % 10_000 == 7_777);
+    // A retried creation succeeds only if it recognises its entry. A VM's entry has no mark in its access time.
+    for (procedure, script, meanwhile) in [
+        (NFS_PROGRAM::NFSPROC3_CREATE, "set -C; : >$it", ":"),
+        (NFS_PROGRAM::NFSPROC3_CREATE, "! (set -C; : >$it)", "touch -c -a -d @1 $it"),
+        (NFS_PROGRAM::NFSPROC3_MKDIR, "mkdir $it", ":"),
+        (NFS_PROGRAM::NFSPROC3_MKDIR, "! mkdir $it", "touch -c -a -d @1 $it"),
+        (NFS_PROGRAM::NFSPROC3_SYMLINK, "ln -sT own $it", ":"),
+        (NFS_PROGRAM::NFSPROC3_SYMLINK, "! ln -sT own $it", "ln -sfT other $it"),
+    ] {
+        let name = format!("lock-{}-{}", procedure as u32, meanwhile.len());
+        let is_complete = |it: fs::Metadata| it.is_symlink() || it.atime_nsec() != it.mtime_nsec();
         UNANSWERED.store(procedure as u32, SeqCst);
         std::thread::scope(|scope| {
-            scope.spawn(|| shell(&here, &format!("{script} {name}")));
-            wait_until("the entry is created", is_marked);
-            shell(&there, &format!("touch -c -a -d @1 {name}"));
+            scope.spawn(|| shell(&here, &format!("it={name}; {script}")));
+            wait_until("the entry is created", || {
+                there.join(&name).symlink_metadata().is_ok_and(is_complete)
+            });
+            shell(&there, &format!("it={name}; {meanwhile}"));
             HANG_UP.notify_one();
         });
-        wait_until("the entry is claimed", is_marked);
     }
 }
 

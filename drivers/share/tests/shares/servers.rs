@@ -31,12 +31,13 @@ impl Writer {
         let (counter, stopped) = (done.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
             rig::separate_files();
-            fs::create_dir(&dir).unwrap();
+            // A takeover may refuse an exclusive creation, so the writer uses none.
+            fs::create_dir_all(&dir).unwrap();
             let mut log = File::options().create(true).append(true).open(dir.join("log")).unwrap();
             for number in (0..).take_while(|_| !stopped.load(SeqCst)) {
                 let aside = dir.join("aside");
-                fs::create_dir(&aside).unwrap();
-                File::create_new(aside.join("new")).unwrap().write_all(&content(number, 9000)).unwrap();
+                fs::create_dir_all(&aside).unwrap();
+                File::create(aside.join("new")).unwrap().write_all(&content(number, 9000)).unwrap();
                 fs::rename(aside.join("new"), dir.join(number.to_string())).unwrap();
                 fs::remove_dir(&aside).unwrap();
                 log.write_all(format!("{number}\n").as_bytes()).unwrap();

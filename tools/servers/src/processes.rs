@@ -229,12 +229,13 @@ pub fn vm_processes() -> Result<Vec<VmProcess>> {
 }
 
 fn vm_process(pid: u32) -> Option<VmProcess> {
-    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let mut words = line.split(|byte| *byte == 0).map(String::from_utf8_lossy);
-    let program = words.next()?;
-    if !Path::new(program.as_ref()).file_name()?.to_str()?.starts_with("qemu-system-") {
+    // Watchers scan all processes 20 times a second, and the link is cheaper to read than the command line.
+    let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    if !program.file_name()?.to_str()?.starts_with("qemu-system-") {
         return None;
     }
+    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let words = line.split(|byte| *byte == 0).map(String::from_utf8_lossy);
     let uuid = words.skip_while(|word| word != "-uuid").nth(1)?.into_owned();
     Some(VmProcess { pid, namespace: namespace_of_pid(pid)?, uuid })
 }

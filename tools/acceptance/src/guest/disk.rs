@@ -18,7 +18,8 @@ const PARTITION_FIRST_SECTOR: u32 = 2048;
 const PARTITION_SECTORS: u32 = (DISK_BYTES / SECTOR_BYTES) as u32 - PARTITION_FIRST_SECTOR;
 
 /// `quiet` keeps the slow serial line free; errors still show. After a panic the kernel restarts at
-/// once, as cloud images do; a hypervisor with a pvpanic device is told first.
+/// once, as cloud images do; a hypervisor with a pvpanic device is told first. The last three options skip work that is
+/// slow under emulation.
 const SYSLINUX_CONFIG: &str = "\
 SERIAL 0 115200
 PROMPT 0
@@ -26,7 +27,7 @@ DEFAULT guest
 LABEL guest
   KERNEL vmlinuz
   INITRD initrd
-  APPEND console=ttyS0,115200 quiet panic=-1 random.trust_cpu=on tsc=unstable
+  APPEND console=ttyS0,115200 quiet panic=-1 random.trust_cpu=on tsc=unstable no_timer_check mitigations=off cryptomgr.notests
 ";
 
 /// Makes `guest.qcow2` in `work`.

@@ -65,15 +65,19 @@ pub fn sources() -> Result<()> {
     for warning in tidy::files_that_grow(&tree) {
         progress!("warning: {warning}");
     }
+    let metadata = cargo::metadata()?;
+    // The console's checks take almost as long as all others, so they get the second core.
+    let console = std::thread::spawn(|| web::run("check"));
     for (name, check) in CHECKS {
         report(name, &check(&tree), &mut failed);
     }
-    report("layers", &layers::directions(&cargo::metadata()?), &mut failed);
+    report("layers", &layers::directions(&metadata), &mut failed);
     let unit = cargo::read(unit::PATH).and_then(|unit| unit::complaints(&unit));
     report("unit file", &unit.unwrap_or_else(|error| vec![format!("{error:#}")]), &mut failed);
     let format = cargo::run(&mut cargo(&["fmt", "--all", "--check"]));
     report("format", &problem(format, "fix it with `cargo xtask fix`"), &mut failed);
-    report("console", &problem(web::run("check"), "some are fixed by `cargo xtask fix`"), &mut failed);
+    let console = console.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    report("console", &problem(console, "some are fixed by `cargo xtask fix`"), &mut failed);
     if !failed.is_empty() {
         bail!("verify failed: {}", failed.join(", "));
     }

@@ -101,12 +101,16 @@ fn hear(socket: &OwnedFd) -> io::Result<Option<Said>> {
 }
 
 pub(crate) fn send(socket: &OwnedFd, index: u32, packet: &[u8]) -> io::Result<()> {
+    broadcast(socket, index, u16::from_be_bytes(ETHER_TYPE), packet)
+}
+
+pub(crate) fn broadcast(socket: &OwnedFd, index: u32, ether_type: u16, packet: &[u8]) -> io::Result<()> {
     let word = |number: i32| u16::try_from(number).expect("the constant fits its field");
     let mut mac = [0; 8];
     mac[..6].copy_from_slice(&BROADCAST);
     let to = libc::sockaddr_ll {
         sll_family: word(libc::AF_PACKET),
-        sll_protocol: word(libc::ETH_P_ARP).to_be(),
+        sll_protocol: ether_type.to_be(),
         sll_ifindex: i32::try_from(index).map_err(io::Error::other)?,
         sll_hatype: 0,
         sll_pkttype: 0,

@@ -155,6 +155,7 @@ impl Driver {
         for (number, done) in self.apply_routers(&order, &BTreeSet::new()) {
             repairs.extend(done?.into_iter().map(|what| Repair { router: Some(number), what }));
         }
+        self.lans.claim()?;
         self.routers.values_mut().try_for_each(LiveRouter::announce)?;
         repairs.extend(self.node.ensure_resolver()?.map(|what| Repair { router: None, what }));
         self.node.handover.check_former_holder();
@@ -223,6 +224,7 @@ impl Driver {
         let served = self.served(order);
         take(None, self.node.connect(&served, &routers));
         take(None, self.lans.connect(order, self.config.own_address));
+        take(None, self.lans.claim().map(|()| vec![]));
         for router in self.routers.values_mut() {
             take(Some(router.number), router.announce().map(|()| vec![]));
         }

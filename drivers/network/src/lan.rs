@@ -10,6 +10,12 @@
 //! server and other projects' guests on it reach these guests; a macvlan device could not.
 //!
 //! The guests' rules are in their router's namespace (`rules::lan`).
+//!
+//! # Two copies of a VM
+//! A server that is cut off from the city may still reach the LAN, and cannot tell a failover from a lost quorum. Each node
+//! therefore broadcasts a *claim* for each of its bridged VMs in every round: the VM's id (16 bytes) and epoch (8 bytes).
+//! A node that receives a later epoch than its own disconnects that VM from the uplink. nftables does this, so it works
+//! while `scpd` is down. Guests cannot send claims, because only their IPv4 and ARP frames pass.
 
 use std::{
     borrow::Cow,
@@ -19,16 +25,24 @@ use std::{
     path::PathBuf,
 };
 
-use scp_model::network::node::{LocalPort, Mac, NodeNetwork, Router};
+use scp_model::{
+    Epoch, VmId,
+    network::node::{LocalPort, Mac, NodeNetwork, Router},
+};
 
 use crate::{
-    Config, NetworkError, names,
+    Config, NetworkError, arp, names,
     seen::{self, LinkRow},
     tools,
     uplinks::Found,
 };
 
 const REMOVE_RULES: &str = "table netdev scp {}\ndelete table netdev scp\n";
+/// The EtherType of claims, which IEEE 802 reserves for local experimental use.
+const CLAIM_TYPE: u16 = 0x88b5;
+/// The MACs of VMs that another node has claimed. Entries expire, because any host of the LAN can forge a claim.
+const SUPERSEDED: &str =
+    "set superseded { type ether_addr; size 65535; flags dynamic, timeout; timeout 60s; }";
 /// Matches broadcast and multicast frames.
 pub(crate) const TO_ALL: &str = "ether daddr & 01:00:00:00:00:00 == 01:00:00:00:00:00";
 
@@ -39,6 +53,8 @@ pub(crate) struct Lans {
     record: PathBuf,
     /// The rules that were loaded last, and how `nft` listed them.
     loaded: Option<(String, String)>,
+    /// The bridged VMs of this node, each with the index of its uplink.
+    claims: BTreeSet<(u32, VmId, Epoch)>,
 }
 
 /// One bridged network on this node.
@@ -50,11 +66,12 @@ struct Attachment<'a> {
 
 impl Lans {
     pub(crate) fn new(config: &Config) -> Self {
-        Self { record: config.run_dir.join("promiscuous"), loaded: None }
+        Self { record: config.run_dir.join("promiscuous"), loaded: None, claims: BTreeSet::new() }
     }
 
     /// Connects the links of bridged routers to their uplinks, and returns what another program had changed.
     pub(crate) fn connect(&mut self, order: &NodeNetwork, own: IpAddr) -> Result<Vec<String>, NetworkError> {
+        self.claims.clear();
         if !is_bridging(order) && !self.record.exists() {
             return Ok(vec![]);
         }
@@ -83,7 +100,8 @@ impl Lans {
             repairs.push("rules of the bridged networks were changed".into());
         }
         for attachment in &attachments {
-            let link = attachment.link;
+            let (link, uplink) = (attachment.link, attachment.uplink.index());
+            self.claims.extend(placed(attachment.router).map(|(_, vm, epoch)| (uplink, vm, epoch)));
             // A new link still has a random MAC.
             if attachment.redirect()? && link.mac() == attachment.uplink.mac() {
                 repairs.push(format!("link {} was changed", link.name()));
@@ -95,6 +113,22 @@ impl Lans {
                 Err(NetworkError::NoLan { range: uplink.range, interface: uplink.interface.clone() })
             }
         }
+    }
+
+    /// Broadcasts the claims of this node's VMs.
+    pub(crate) fn claim(&self) -> Result<(), NetworkError> {
+        if self.claims.is_empty() {
+            return Ok(());
+        }
+        let socket = arp::listen().map_err(|error| NetworkError::arp(&error))?;
+        for (uplink, vm, epoch) in &self.claims {
+            let claim = [&vm.0.as_bytes()[..], &epoch.0.to_be_bytes()[..]].concat();
+            // An uplink that is down must not hold up the others. The next round repeats the claim.
+            if let Err(error) = arp::broadcast(&socket, *uplink, CLAIM_TYPE, &claim) {
+                tracing::debug!(%vm, %error, "cannot claim a bridged VM");
+            }
+        }
+        Ok(())
     }
 
     /// Makes the uplinks promiscuous as needed. An interface that was promiscuous before stays so.
@@ -122,7 +156,9 @@ impl Lans {
 
     /// Replaces the rules atomically, if they differ. Returns whether another program had changed them.
     fn load(&mut self, wanted: String) -> Result<bool, NetworkError> {
-        let list = || tools::run("nft", &["-s", "list", "table", "netdev", "scp"], "").unwrap_or_default();
+        // `-t` omits the entries of `superseded`, which the kernel adds.
+        let list =
+            || tools::run("nft", &["-s", "-t", "list", "table", "netdev", "scp"], "").unwrap_or_default();
         let same = self.loaded.take().filter(|(text, _)| *text == wanted);
         if same.as_ref().is_some_and(|(_, listing)| *listing == list()) {
             self.loaded = same;
@@ -171,6 +207,22 @@ pub(crate) fn enabled_ports(router: &Router) -> impl Iterator<Item = &LocalPort>
     router.segments.values().flat_map(|segment| &segment.here).filter(|port| !port.filter.is_disabled)
 }
 
+/// The MAC of each port on this node, with its VM and that VM's epoch.
+fn placed(router: &Router) -> impl Iterator<Item = (Mac, VmId, Epoch)> {
+    let ports = router.segments.values().flat_map(|segment| &segment.here);
+    ports.filter_map(move |port| Some((port.mac, port.vm?, *router.lan.as_ref()?.epochs.get(&port.vm?)?)))
+}
+
+/// Builds the chain that compares a received claim with the VMs on one uplink.
+fn claims_chain(index: u32, attachments: &[&Attachment<'_>]) -> String {
+    let rules = attachments.iter().flat_map(|it| placed(it.router)).map(|(mac, vm, epoch)| {
+        let is_later = format!("@nh,0,128 {:#x} @nh,128,64 > {}", vm.0.as_u128(), epoch.0);
+        // The MAC passes through the frame, because nft 1.0.6 cannot list a constant key.
+        format!("{is_later} ether saddr set {} update @superseded {{ ether saddr }}", names::mac(mac))
+    });
+    format!("chain claims_{index} {{\n{}\n}}", rules.collect::<Vec<_>>().join("\n"))
+}
+
 fn addresses(port: &LocalPort) -> impl Iterator<Item = IpAddr> {
     let pairs = port.filter.pairs.iter().filter_map(|(range, _)| range.single());
     port.addresses.iter().copied().chain(pairs).filter(IpAddr::is_ipv4)
@@ -189,10 +241,12 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
     }
     let macs =
         |it: &Attachment<'_>| enabled_ports(it.router).map(|port| names::mac(port.mac)).collect::<Vec<_>>();
-    let mut lines = vec![format!("{REMOVE_RULES}table netdev scp {{")];
+    let mut lines = vec![format!("{REMOVE_RULES}table netdev scp {{\n{SUPERSEDED}")];
     for ((index, uplink), attachments) in by_uplink {
+        lines.push(claims_chain(index, &attachments));
         // Tagged frames belong to the uplink's VLANs.
         lines.push(format!("chain to_guests_{index} {{\nether type != {{ ip, arp }} accept"));
+        lines.push("ether daddr @superseded accept".into());
         for it in &attachments {
             let to = format!("to \"{}\"", it.link.name());
             // A rule holds its link's index, so a new link needs new rules.
@@ -211,12 +265,13 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
         };
         let jump = format!("jump to_guests_{index}");
         lines.extend([hook("egress"), jump.clone(), hook("ingress")]);
+        lines.push(format!("ether type {CLAIM_TYPE:#x} jump claims_{index}"));
         // Skip frames from this node's guests, because the egress hook has already distributed them.
         lines.extend(with_set("ether saddr {} accept", attachments.iter().flat_map(|it| macs(it))));
         lines.extend([jump, "}".into()]);
         lines.extend(attachments.iter().map(|it| it.link.name()).map(|link| {
             let hook = format!("type filter hook ingress device \"{link}\" priority 0; policy drop;");
-            format!("chain from_{link} {{\n{hook}\nfwd to \"{uplink}\"\n}}")
+            format!("chain from_{link} {{\n{hook}\nether saddr != @superseded fwd to \"{uplink}\"\n}}")
         }));
     }
     lines.join("\n") + "\n}\n"

@@ -258,6 +258,27 @@ fn the_lan_learns_where_a_bridged_guest_restarted_though_it_sends_nothing() {
     is_served(&desk, "10.77.0.20", "files");
 }
 
+#[test]
+fn only_the_old_copy_of_a_restarted_guest_loses_the_lan() {
+    let lab = Lab::new(2);
+    let desk = lab.outsider("desk", "10.77.0.99/24");
+    let ports = vec![Port::new("files", 0, 101, 20), Port::new("mail", 0, 101, 21)];
+    let stale = Tenants { epoch: 255, ..office(ports) };
+    lab.apply(&stale);
+    let [old, mail] = ["files", "mail"].map(|name| moved_in(&lab, stale.port(name), ""));
+    until("the only copy is connected", || old.pings("10.77.0.99"));
+    let mut current = Tenants { epoch: 256, ..stale.clone() };
+    current.port_mut("files").node = 1;
+    lab.apply_to(1, &current);
+    until("the old copy is disconnected", || !old.pings("10.77.0.99"));
+    let new = moved_in(&lab, current.port("files"), "2");
+    assert_eq!(lab.apply_to(0, &stale), Vec::<String>::new());
+    assert!(!old.pings("10.77.0.99"));
+    // A frame of the old copy would have redirected the switch.
+    is_served(&desk, "10.77.0.20", "files");
+    until("the others are connected", || new.pings("10.77.0.99") && mail.pings("10.77.0.99"));
+}
+
 /// Two ports with `address` as an address pair. Their group allows its members and HTTP.
 fn pair(network: u32, address: &str) -> [Port; 2] {
     let rules = vec![

@@ -1,6 +1,9 @@
 //! A project's network that is bridged to an external network: its guests are hosts of that LAN.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +12,7 @@ use super::{
     rule::IpFamily,
     verdict::Payload,
 };
+use crate::{Epoch, VmId};
 
 /// Ethernet's MTU. Bridged networks use no tunnel, so their guests have all of it.
 pub const ETHERNET_MTU: u32 = 1500;
@@ -27,6 +31,8 @@ pub struct Lan {
     pub reaches_servers: bool,
     /// Destinations that an administrator has opened for the project.
     pub allowed: BTreeSet<Allowance>,
+    /// The placement epoch of each VM in the network. Of two copies of a VM, the later one keeps its ports.
+    pub epochs: BTreeMap<VmId, Epoch>,
 }
 
 impl Lan {

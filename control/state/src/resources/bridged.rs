@@ -37,7 +37,9 @@ impl State {
     /// The rules that servers enforce for a bridged network.
     pub fn lan_of(&self, network: ResourceId) -> Option<Lan> {
         let external = self.bridged_to(network)?;
-        let project = self.resources.get(&ResourceKey { kind: Kind::Network, id: network })?.project?;
+        let key = ResourceKey { kind: Kind::Network, id: network };
+        let project = self.resources.get(&key)?.project?;
+        let vms = self.users_of(key).filter_map(|it| self.compute.vms.get(&self.spec_of::<Port>(it.id)?.vm?));
         let listeners = self.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
         Some(Lan {
             uplink: self.each::<ExternalNetwork>().position(|(it, _)| it.id == external)?,
@@ -45,6 +47,7 @@ impl State {
             platform_ports: listeners.map(|it| it.port()).chain([TUNNEL_PORT]).collect(),
             reaches_servers: self.each::<ExternalNetwork>().any(|(_, it)| it.reaches_servers),
             allowed: self.tenancy.projects.get(&project)?.egress.clone(),
+            epochs: vms.filter_map(|vm| Some((vm.id, vm.placement?.epoch))).collect(),
         })
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use scp_model::{
-    Name, ProjectId, ResourceId, VmId,
+    Epoch, Name, ProjectId, ResourceId, VmId,
     network::{
         IpRange,
         egress::{Allowance, CONNECTIONS_MAX, Tenant},
@@ -68,6 +68,8 @@ pub struct Tenants {
     pub routes: Vec<StaticRoute>,
     /// Routers that are bridged to the first uplink.
     pub bridged: BTreeSet<u32>,
+    /// The placement epoch of all bridged VMs.
+    pub epoch: u64,
     /// Addresses that several ports share as an address pair.
     pub shared: BTreeSet<Ipv4Addr>,
 }
@@ -267,7 +269,7 @@ impl Tenants {
             routes: self.routes.clone(),
             inner_ranges: self.routes.iter().map(|route| route.to).collect(),
             arriving: Default::default(),
-            lan: self.bridged.contains(&number).then(|| lan(servers)),
+            lan: self.bridged.contains(&number).then(|| lan(servers, &ports, Epoch(self.epoch))),
             shared: self.shared.clone(),
         }
     }
@@ -296,10 +298,11 @@ impl Tenants {
     }
 }
 
-fn lan(servers: &[IpAddr]) -> Lan {
+fn lan(servers: &[IpAddr], ports: &[&Port], epoch: Epoch) -> Lan {
     Lan {
         servers: servers.iter().copied().collect(),
         platform_ports: PLATFORM_PORTS.into(),
+        epochs: ports.iter().map(|port| (VmId::from_u128(port.id().0.as_u128()), epoch)).collect(),
         ..Lan::default()
     }
 }

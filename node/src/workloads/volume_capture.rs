@@ -25,6 +25,8 @@ use crate::{
 
 /// Timeout for syncing a share, whose server may have cached gigabytes.
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a reader waits for the first replica of a new volume; less than a client's default deadline.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One or several frozen volumes.
 pub struct Captured<T> {
@@ -41,6 +43,7 @@ pub async fn freeze(
     volume: ResourceId,
 ) -> Result<Captured<FrozenVolume>, ClusterError> {
     proposer.raft.linearizable().await.map_err(no_quorum)?;
+    await_replica(proposer, engines, volume).await;
     let state = proposer.published.state();
     let (nodes, server) = (sources(&state, proposer.me(), volume)?, share_server(&state, volume));
     let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
@@ -51,7 +54,7 @@ pub async fn freeze(
         (at, consistency) = (proposer.clock.now(), SnapshotConsistency::FileSystem);
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
     }
-    let (node, frozen) = freeze_idle_replica(engines, lineage(&state, volume), nodes).await?;
+    let (node, frozen) = freeze_idle_replica(engines, &state, volume, nodes).await?;
     proposer.raft.linearizable().await.map_err(no_quorum)?;
     // Check that the replica is unchanged. This also detects a revert to an image, which replaces the
     // replica.
@@ -77,6 +80,7 @@ pub(crate) async fn read(
     engines: &Engines,
     volume: ResourceId,
 ) -> Result<(u64, ByteStream), ClusterError> {
+    await_replica(proposer, engines, volume).await;
     let server = share_server(&proposer.published.state(), volume);
     if let Some(server) = server
         && let Err(error) = sync(proposer, engines, server, volume, QUICK).await
@@ -85,7 +89,7 @@ pub(crate) async fn read(
     }
     let state = proposer.published.state();
     let node = sources(&state, proposer.me(), volume)?[0];
-    let (size, contents) = freeze_replica(engines, lineage(&state, volume), node).await?.into_contents();
+    let (size, contents) = freeze_replica(engines, &state, volume, node).await?.into_contents();
     let name = node.profile.name.clone();
     let explain = move |cause: io::Error| {
         io::Error::new(cause.kind(), ReplicaReadError { volume, node: name.clone(), cause })
@@ -103,7 +107,27 @@ fn not_found(why: &str) -> ClusterError {
     ClusterError::NotFound { why: why.into() }
 }
 
-/// The nodes of the current replicas, at least one. Intact replicas come first, and among them the local one.
+/// Whether a node has yet to report its replica's file. The replicas of a new volume are in sync from their
+/// placement on, while their nodes may still be fetching its image.
+fn is_being_created(state: &State, volume: ResourceId, node: NodeId) -> bool {
+    let replica = state.storage.volumes.get(&volume).and_then(|it| it.replicas.get(&node));
+    state.level >= scp_model::Level::THIRD && replica.is_some_and(|it| it.storage.format.is_none())
+}
+
+/// Waits until a replica of a new volume exists. A timeout is no error, because only the report may be missing.
+async fn await_replica(proposer: &Proposer, engines: &Engines, volume: ResourceId) {
+    let is_awaited = |state: &State| {
+        sources(state, proposer.me(), volume).is_ok_and(|nodes| is_being_created(state, volume, nodes[0].id))
+    };
+    let mut applied = proposer.published.applied();
+    let created =
+        async { while is_awaited(&proposer.published.state()) && applied.changed().await.is_ok() {} };
+    if engines.volumes.is_some() {
+        let _ = tokio::time::timeout(CREATION_TIMEOUT, created).await;
+    }
+}
+
+/// The nodes of the current replicas, at least one. Intact, existing replicas come first, and among them the local one.
 fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, ClusterError> {
     let status = state.storage.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
     if let Some(fill) = status.fill {
@@ -122,7 +146,13 @@ fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, 
     }
     let current = state.openable(status).filter(|node| status.is_current(*node));
     let mut nodes: Vec<&Node> = current.filter_map(|node| state.nodes.get(&node)).collect();
-    nodes.sort_by_key(|node| (status.replicas[&node.id].storage.damaged_blocks > 0, node.id != me));
+    nodes.sort_by_key(|node| {
+        (
+            status.replicas[&node.id].storage.damaged_blocks > 0,
+            is_being_created(state, volume, node.id),
+            node.id != me,
+        )
+    });
     if nodes.is_empty() {
         return Err(not_found("no server with an in-sync replica of the volume is up"));
     }
@@ -132,11 +162,12 @@ fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, 
 /// Freezes the first replica that has no reader, so that the backups to two targets do not wait for each other.
 async fn freeze_idle_replica<'a>(
     engines: &Engines,
-    lineage: Lineage,
+    state: &State,
+    volume: ResourceId,
     nodes: Vec<&'a Node>,
 ) -> Result<(&'a Node, FrozenVolume), ClusterError> {
     for node in nodes {
-        match freeze_replica(engines, lineage, node).await {
+        match freeze_replica(engines, state, volume, node).await {
             Err(ClusterError::VolumeBusy) => {}
             frozen => return Ok((node, frozen?)),
         }
@@ -146,14 +177,18 @@ async fn freeze_idle_replica<'a>(
 
 async fn freeze_replica(
     engines: &Engines,
-    lineage: Lineage,
+    state: &State,
+    volume: ResourceId,
     node: &Node,
 ) -> Result<FrozenVolume, ClusterError> {
     let volumes = engines.volumes.as_ref();
     let volumes = volumes.ok_or_else(|| not_found("this server has no volumes; ask another one"))?;
-    let frozen = volumes.freeze(lineage, (node.id, node.profile.mesh_address.ip())).await;
+    let frozen = volumes.freeze(lineage(state, volume), (node.id, node.profile.mesh_address.ip())).await;
     frozen.map_err(|error| match error.kind() {
         io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
+        _ if is_being_created(state, volume, node.id) => {
+            ClusterError::refused(message::volume_is_being_created(volume).english())
+        }
         _ => ClusterError::NodeUnreachable { node: node.id, why: error.to_string() },
     })
 }

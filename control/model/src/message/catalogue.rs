@@ -192,6 +192,7 @@ catalogue! {
     snapshot_would_be_lost(volume, image) =
         "the replicas of volume {volume} are down or may not hold this image, and new ones would lack snapshot {image}; bring them back, or give it up: scpctl image delete {image}";
     snapshot_not_copied() = "no other replica has one of its snapshots";
+    volume_is_being_created(volume) = "the volume is still being created; try again, or see: scpctl volume show {volume}";
     volume_is_reverting(volume) = "the volume is being written from a snapshot or an image: scpctl volume show {volume}";
     revert_needs_stop(vm) = "vm {vm} is about to start: scpctl vm stop {vm} --wait";
     snapshots_lost(images) = "no replica has these snapshots any more, after a full disk, damage or the loss of a server: {images}";

@@ -12,6 +12,7 @@ use scp_model::{
     command::{AppStep, StepApp},
     database::Engine,
     fact::ReportBatch,
+    node::{Evidence, Liveness},
 };
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -55,6 +56,24 @@ pub fn go_live(city: &FakeCity) {
     let key = InstanceKey { app, epoch: *status().1.instances.keys().last().expect("it was placed") };
     report(city, Report::Instance(InstanceFact { key, run: InstanceRun::Healthy(Load::Low) }));
     take(AppStep::Promote);
+}
+
+#[tokio::test]
+async fn a_server_that_is_down_causes_no_build_of_a_runtime() {
+    let city = FakeCity::risen().await;
+    let runtimes = [(Runtime::Oci, "1".into()), (Runtime::Php, "8.2.7".into())].into();
+    report(&city, Report::AppSupport(AppSupport { runtimes, ..AppSupport::default() }));
+    let settings = json!({ "package": package(&city, "member").await, "program": { "runtime": "php" } });
+    city.post("member", "/v1/apps", json!({ "name": "shop", "settings": settings })).await.ok();
+    let (node, mut state) = (city.cluster.node, city.cluster.snapshot());
+    let builds = |state: &scp_state::State| {
+        (state.apps().filter_map(|app| state.awaited_root(app)).count(), state.roots_due(state.time).len())
+    };
+    let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
+    state.nodes[&node].liveness = Liveness::Down { since: state.time, evidence };
+    assert_eq!(builds(&state), (0, 0));
+    state.nodes[&node].app_support.runtimes.remove(&Runtime::Php);
+    assert_eq!(builds(&state), (1, 1));
 }
 
 /// A city in which every secret contains `s3cret`.

@@ -193,7 +193,10 @@ impl State {
         let root = program.root_spec().filter(|it| it.recipe().is_some() && self.level >= Level::FOURTH)?;
         let home = app.spec.template.local_share().and_then(|share| self.server_of(share));
         let mut nodes = self.nodes_up().filter(|node| home.is_none_or(|home| home == node.id));
-        let is_served = nodes.any(|node| node.app_support.serves(program));
+        let serves = |node: &Node| node.app_support.serves(program);
+        // If no server lacks the runtime, nothing is built: the release waits for a server that is down.
+        let is_served =
+            nodes.any(serves) || (self.sandbox_nodes().any(serves) && self.sandbox_nodes().all(serves));
         (!is_served && self.root_archive(&root).is_none()).then_some(root)
     }
 

@@ -1,7 +1,12 @@
 //! Tests of Trove's and Octavia's APIs.
 
 use scp_api::cluster::Consensus;
-use scp_model::{Report, Timestamp, database::Engine};
+use scp_model::{
+    Actor, Command, Report, ResourceId, Timestamp,
+    command::AssignMember,
+    database::Engine,
+    fact::{MemberFact, MemberRun},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -64,6 +69,31 @@ async fn an_instance_has_exactly_the_requested_databases_and_users() {
     assert_eq!(facts, json!([["mayor"], ["fees", "permits"], 512, 11 << 10]));
     os.delete(&path).await.expect(202);
     os.get(&path).await.expect(404);
+}
+
+#[tokio::test]
+async fn an_instance_that_cannot_start_is_in_error_until_it_is_deleted() {
+    let city = city_with_postgres().await;
+    let os = city.openstack("member").await;
+    let made = instance(&os, json!({ "name": "copy", "datastore": { "type": "postgresql" } }), 200).await;
+    let database: ResourceId = made["id"].as_str().unwrap().parse().unwrap();
+    let (node, status) = (city.cluster.node, || city.cluster.snapshot().storage.databases[&database].clone());
+    let assign = AssignMember { database, node, wanted: true, basis: status().revision };
+    city.cluster.apply_as(Actor::Leader(node), Command::AssignMember(assign)).result.unwrap();
+    let path = trove(&format!("/instances/{database}"));
+    for (why, minutes, expected) in
+        [("no answer", 0, "BUILD"), ("the restore is refused: a gap", 0, "ERROR"), ("no answer", 11, "ERROR")]
+    {
+        let (epoch, revision) = (status().term, status().revision);
+        let (run, health) = (MemberRun::Failing(why.into()), Default::default());
+        let fact = MemberFact { database, epoch, generation: 1, revision, run, sequence: 0, health };
+        report(&city, Report::Member(fact));
+        city.cluster.advance_ms(minutes * 60_000);
+        let shown = os.get(&path).await.expect(200)["instance"].take();
+        assert_eq!(shown["status"], expected);
+        assert_eq!(shown["fault"]["message"].as_str(), (expected == "ERROR").then_some(why));
+    }
+    os.delete(&path).await.expect(202);
 }
 
 #[tokio::test]

@@ -11,7 +11,15 @@ use axum::{
     routing::{get, post},
 };
 use scp_client::{problem::shown, v1};
-use scp_model::{Subject, annotation::AnnotationChange, database::Database, resource::Resource};
+use scp_model::{
+    Subject,
+    annotation::AnnotationChange,
+    database::{
+        Database, DatabaseStatus, Member, MemberPhase,
+        fetched::{RESTORE_AWAITS_LOG, RESTORE_REFUSED},
+    },
+    resource::Resource,
+};
 use scp_server::{Action, Scope};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,6 +28,8 @@ use super::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex
 
 /// Attribute that records the last requested flavor, because several flavors may match the instance's size.
 const FLAVOR: &str = "flavor";
+/// How long the primary of a new instance may fail before the instance is in `ERROR`.
+const FAILING_MS_MAX: u64 = 10 * 60_000;
 
 pub(super) fn routes() -> Router<Cloud> {
     Router::new()
@@ -55,12 +65,23 @@ fn reply_with_list(os: &Os, key: &str, id: &str, mut query: Query, views: Vec<Va
     ok(&body)
 }
 
+/// The primary of a new instance, if its restore is refused or it keeps failing. As in Trove, the instance stays
+/// until its user deletes it.
+fn failed_primary<'a>(os: &Os, status: &'a DatabaseStatus) -> Option<&'a Member> {
+    let primary = status.members.get(&status.primary?).filter(|it| it.phase == MemberPhase::Failing)?;
+    let why = primary.message.as_deref().filter(|why| *why != RESTORE_AWAITS_LOG)?;
+    let is_final =
+        why.starts_with(RESTORE_REFUSED) || os.cluster().now().since_ms(primary.since) >= FAILING_MS_MAX;
+    (status.generation == 0 && is_final).then_some(primary)
+}
+
 fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
     let subject = Subject::Resource(resource.key());
     let stored = os.state.storage.databases.get(&resource.id);
     let takes_writes = os.state.takes_writes(resource.id);
+    let failed = stored.and_then(|status| failed_primary(os, status));
     let status = match stored {
-        Some(status) if status.is_lost() => "ERROR",
+        Some(status) if status.is_lost() || failed.is_some() => "ERROR",
         Some(status) if status.generation == 0 => "BUILD",
         Some(status) if status.restarting.is_some() => "RESIZE",
         Some(_) | None => "ACTIVE",
@@ -72,7 +93,7 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
     let public = outside.and_then(|it| it.address).map(|at| json!({ "address": at, "type": "public" }));
     let addresses: Vec<Value> = private.chain(public).collect();
     let allowed: Vec<String> = outside.iter().flat_map(|it| &it.from).map(ToString::to_string).collect();
-    json!({
+    let mut view = json!({
         "id": resource.id.to_string(),
         "name": os.state.display_name(subject),
         "tenant_id": resource.project.map(|it| hex(it.0)),
@@ -88,7 +109,12 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
         "created": timestamp(resource.created_at),
         "updated": timestamp(os.updated_at(subject, resource.created_at)),
         "links": [{ "rel": "self", "href": os.url(&format!("/database/v1.0/{}/instances/{}", hex(os.project.0), resource.id)) }],
-    })
+    });
+    if let Some(primary) = failed {
+        view["fault"] =
+            json!({ "message": primary.message, "created": timestamp(primary.since), "details": "" });
+    }
+    view
 }
 
 /// Formats a time for Trove, without a fraction or a zone.

@@ -170,6 +170,8 @@ requests! {
         [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
         /// Makes the node's head zero up to 256 blocks that no replica has intact, and returns their offsets.
         [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
+        /// Compares a part of the in-sync replicas. Returns the offsets of differing blocks, and where to continue.
+        [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<(Vec<u64>, Option<u64>), String>;
         /// Sends real requests to services on the node, and returns an outcome for each target.
         [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
         /// Starts the node's part in a shutdown of the city, unless it has already started. The server powers

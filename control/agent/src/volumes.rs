@@ -65,6 +65,9 @@ impl Round<'_> {
         {
             self.queue_report(Report::ReplicaStorage { volume: id, epoch, storage });
         }
+        // Damage may be in the base image, whose repair needs an intact copy on this node.
+        let is_damaged = replica.storage.damaged_blocks > 0;
+        self.images_needed.extend(self.state.base_image_of(id).filter(|_| is_damaged));
         let is_as_wanted = is_as_wanted && file.is_none_or(|file| has_received(file, storage));
         if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
             return;

@@ -24,12 +24,13 @@
 //! - Data and checksums are not written atomically. After a crash, a block of a *dirty* part that does not match its checksum
 //!   may be a write or damage. It gets a new checksum and is *unverified*: the caller consults another replica, or accepts it.
 //!   While the file has a [`WitnessRecord`] from an earlier crash, such a block counts as written instead.
-//! - The image under a clone has no checksums, and is not encrypted.
+//! - The image under a clone is not encrypted, and has checksums only as a [`VerifiedImage`].
 //! - Encryption hides neither which blocks are zero nor, from someone who sees the file twice, which 16 bytes have changed.
 
 mod buffer;
 mod cipher;
 pub mod disk;
+mod image;
 mod layout;
 mod locks;
 mod rebuild;
@@ -41,6 +42,7 @@ use std::io;
 
 pub use buffer::Buffer;
 pub use cipher::Cipher;
+pub use image::VerifiedImage;
 pub use layout::{BLOCK_BYTES, Header, NO_WITNESSES, REGION_BYTES, Scrub, WitnessRecord};
 pub use rebuild::Remains;
 pub use replica::{CHUNK_BYTES, Replica, Snapshot};

@@ -1,6 +1,7 @@
 //! The volume driver: executes a node's ops for replicas and heads, and reports their state. The processes that it starts outlive
 //! the driver, and the next driver adopts them.
 
+mod compare;
 mod health;
 mod last_head;
 mod snapshots;
@@ -34,6 +35,7 @@ use tokio::sync::mpsc;
 
 use self::last_head::{Ended, LastHead};
 use crate::{
+    ImageNeed,
     disks::Disks,
     head::{self, orders},
     native::{self, Native, Status},
@@ -173,6 +175,13 @@ impl Volumes {
             tracing::warn!(%volume, ?offsets, "damaged blocks were replaced with zeros");
         }
         Ok(offsets)
+    }
+
+    /// The running replicas that wait for [`crate::maintain_image`], the most urgent first.
+    pub fn image_needs(&self) -> BTreeSet<(ImageNeed, ResourceId)> {
+        let published = lock(&self.published);
+        let needs = published.iter().filter_map(|(volume, status)| Some((status.image_need?, *volume)));
+        needs.filter(|(_, volume)| process::find(&self.paths().copy_pid(*volume)).is_some()).collect()
     }
 
     pub fn paths(&self) -> &Paths {

@@ -46,7 +46,11 @@ pub mod store;
 mod write;
 
 pub use driver::{Config, Volumes};
-pub use native::{Native, scrub_unpacked};
+pub use native::{
+    Native,
+    image_checksums::{ImageNeed, maintain_image},
+    scrub_unpacked,
+};
 pub use nbd::{checksums::Checksums, map::Allocation};
 pub use paths::Paths;
 pub use read::{FrozenVolume, Lineage, Region, SEGMENT_BYTES, Segment, SegmentMap};

@@ -41,6 +41,7 @@ use crate::{
     volume_backups::folders,
     volume_capture,
     wire::{self, Opening, PeerRequest},
+    workloads::volume_checks::{compare, zero},
 };
 
 /// The components that handle requests. They are set later, because they need the mesh and the mesh needs the
@@ -428,9 +429,8 @@ impl Parts {
                 it.reply(&disks::attach(engines.volumes.clone(), proposer, it.source.clone(), it.disk).await)
             }
             NodeRequest::GetChapPassword(it) => it.reply(&self.chap_password(it.export)?),
-            NodeRequest::ZeroDamagedBlocks(it) => {
-                it.reply(&volumes()?.zero_damaged_blocks(it.volume).await.map_err(|error| error.to_string()))
-            }
+            NodeRequest::ZeroDamagedBlocks(it) => it.reply(&zero(volumes()?, it.volume).await),
+            NodeRequest::CompareReplicas(it) => it.reply(&compare(volumes()?, proposer, &it).await),
             NodeRequest::FormatDisk(it) => {
                 it.reply(&disks::add(engines.volumes.clone(), proposer, it.device.clone(), it.disk).await)
             }

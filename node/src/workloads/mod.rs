@@ -20,6 +20,7 @@ pub(crate) mod upgrade;
 pub mod vm_capture;
 pub mod volume_backups;
 pub mod volume_capture;
+pub(crate) mod volume_checks;
 pub(crate) mod volumes;
 
 use scp_state::limits::MESSAGE_BYTES_MAX;

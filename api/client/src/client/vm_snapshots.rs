@@ -68,6 +68,12 @@ impl Client {
         self.json(Call::new(Method::POST, &path).query(&within(project)).body(&accept)).await
     }
 
+    /// Compares a part of a volume's in-sync replicas, from `offset` on.
+    pub async fn compare_replicas(&self, id: &str, offset: u64) -> Result<v1::ReplicaDifferences> {
+        let (path, compare) = (["v1", "volumes", id, "compare"], v1::ReplicaCompare { offset });
+        self.json(Call::new(Method::POST, &path).body(&compare)).await
+    }
+
     /// Zeroes up to 256 blocks that no replica has intact. Repeat it until it returns none.
     pub async fn zero_damaged_blocks(&self, volume: &str, project: Option<&str>) -> Result<v1::ZeroedBlocks> {
         let path = ["v1", "volumes", volume, "zero-damaged"];

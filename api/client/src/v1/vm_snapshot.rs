@@ -59,6 +59,24 @@ pub struct ReplicaAccept {
     pub node: String,
 }
 
+/// Compares a part of a volume's in-sync replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaCompare {
+    /// Where to start: 0, or the previous response's `next_offset`.
+    pub offset: u64,
+}
+
+/// Blocks of 4 KiB in which in-sync replicas differ.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicaDifferences {
+    /// Block offsets, in bytes from the start of the volume.
+    pub offsets: Vec<u64>,
+    /// Where to continue. Absent at the end of the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_offset: Option<u64>,
+}
+
 /// Blocks of 4 KiB that no replica had intact, and that read as zeros now.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ZeroedBlocks {

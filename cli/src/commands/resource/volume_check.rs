@@ -67,8 +67,8 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
         if reading.is_some() || damaged != progress.get().0 {
             progress.set((damaged, Instant::now()));
         }
-        let may_repair =
-            replicas.iter().filter(|it| it.up).count() > 1 && progress.get().1.elapsed() < REPAIRED_WITHIN;
+        let has_source = is_clone(&volume.spec) || replicas.iter().filter(|it| it.up).count() > 1;
+        let may_repair = has_source && progress.get().1.elapsed() < REPAIRED_WITHIN;
         let state = match reading {
             Some(replica) => Some(format!("reading the replica on {}", replica.node.name)),
             None => (damaged > 0 && may_repair).then(|| format!("repairing {damaged} blocks")),
@@ -79,8 +79,13 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     app.out.data(&after, super::show)?;
     if let Some(damaged) = by_node(&after.spec, |it| it.damaged_blocks) {
         let why = format!("volume {name} has damaged blocks that no reachable replica has intact: {damaged}");
+        let wait = if is_clone(&after.spec) {
+            "Repeat the check first: an image's repair can take minutes. "
+        } else {
+            ""
+        };
         let remedy = format!(
-            "Bring back its other replicas, or restore a backup. Otherwise an administrator can give these blocks up: \
+            "{wait}Bring back its other replicas, or restore a backup. Otherwise an administrator can give these blocks up: \
              scpctl volume zero-damaged {name}"
         );
         return Err(CliError::failed(why).remedy(remedy));
@@ -92,12 +97,34 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     }
     let repaired =
         sum(&after.spec, |it| it.repaired_blocks).saturating_sub(sum(&before.spec, |it| it.repaired_blocks));
-    app.out.talk(format!("All replicas match their checksums. Blocks repaired: {repaired}."));
-    if let Some(image) = after.spec.image.as_ref().filter(|_| !after.spec.flattened) {
-        app.out.talk(format!(
-            "Blocks that are still read from image {} were not checked; servers check it weekly.",
-            image.name
-        ));
+    compare(app, name, &after.id).await?;
+    app.out.talk(format!(
+        "All replicas match their checksums, and those in sync are identical. Blocks repaired: {repaired}."
+    ));
+    Ok(())
+}
+
+fn is_clone(volume: &Volume) -> bool {
+    volume.image.is_some() && !volume.flattened
+}
+
+/// Fails unless the in-sync replicas have the same contents.
+async fn compare(app: &App, name: &str, id: &str) -> Result<()> {
+    let (client, mut next) = (app.client().await?, Some(0));
+    while let Some(offset) = next {
+        let step = client.compare_replicas(id, offset).await.map_err(|error| {
+            let mut error = CliError::from(error);
+            error.what = format!("the replicas of volume {name} were not compared: {}", error.what);
+            error.remedy(format!("Repeat the check later: scpctl volume check {name}"))
+        })?;
+        if let Some(first) = step.offsets.first() {
+            let why = format!("the replicas of volume {name} differ, first in the 4 KiB at offset {first}");
+            return Err(CliError::failed(why).remedy(format!(
+                "Each matches its checksums, so the right one is unknown. Restore a backup; or keep one replica, check \
+                 the guest's data, and add the others again: scpctl volume replicas {name} 1"
+)));
+        }
+        next = step.next_offset;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     Buffer, damage,
     disk::Operation,
+    image::is_image_damage,
     is_damage, is_zero,
     layout::{BLOCK, BLOCK_BYTES, Entry},
     locks::Mode,
@@ -124,7 +125,8 @@ impl Store {
         for block in edges {
             match self.read_blocks(block..block + 1).await {
                 Ok(present) => padded[bytes_of(&(blocks.start..block))..][..BLOCK].copy_from_slice(&present),
-                Err(error) if is_damage(&error) => lost.push(block),
+                // A damaged image fails the write instead, because the image can be repaired.
+                Err(error) if is_damage(&error) && !is_image_damage(&error) => lost.push(block),
                 Err(error) => return Err(error),
             }
         }

@@ -11,6 +11,7 @@
 
 pub(crate) mod control;
 pub(crate) mod direct;
+mod image;
 mod serve;
 pub(crate) mod snapshots;
 mod upkeep;
@@ -76,6 +77,7 @@ struct Daemon {
     /// The key, retained for a head that takes the replica over.
     key: Option<Vec<u8>>,
     replica: Replica,
+    image: Option<image::Image>,
     engine: Engine,
     /// The replica's file, for `fstat`.
     file: fs::File,
@@ -185,14 +187,11 @@ impl Daemon {
         });
         let file = fs::File::options().read(true).write(true).open(&config.file)?;
         lock(&file).await?;
-        let image = match &config.image {
-            Some(image) => Some(Rc::new(FileDisk::new(fs::File::open(image)?, &engine)?) as Rc<dyn Disk>),
-            None => None,
-        };
-        let has_image = image.is_some();
+        let image = config.image.as_deref().map(|path| image::Image::open(path, &engine)).transpose()?;
+        let base = image.as_ref().map(|image| image.disk.clone() as Rc<dyn Disk>);
         let mut store =
-            Store::open(Rc::new(FileDisk::new(file.try_clone()?, &engine)?), image, cipher).await?;
-        if has_image {
+            Store::open(Rc::new(FileDisk::new(file.try_clone()?, &engine)?), base, cipher).await?;
+        if image.is_some() {
             let mut options = fs::File::options();
             options.read(true).write(true).create(true).truncate(false).mode(0o600);
             store.use_journal(options.open(&config.journal)?).await?;
@@ -208,6 +207,7 @@ impl Daemon {
             config,
             key,
             replica,
+            image,
             engine,
             file,
             head: Cell::new(None),

@@ -8,7 +8,7 @@ use scp_model::{fact::ReplicaFile, volume::ReplicaStorage};
 use scp_store::Scrub;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Daemon;
+use super::{Daemon, image::Image};
 use crate::{
     native::{Status, format_of, now_s},
     snapshots::{SnapshotTag, held},
@@ -46,6 +46,9 @@ pub(super) async fn run(daemon: &Rc<Daemon>) -> io::Result<()> {
         if std::mem::replace(&mut changed_at, time) != time {
             daemon.store().verify_header().await?;
         }
+        if let Some(image) = &daemon.image {
+            image.refresh(daemon.store()).await;
+        }
         if let Err(error) = daemon.store().tick().await.and(daemon.publish().await)
             && error.to_string() != logged
         {
@@ -65,10 +68,11 @@ impl Daemon {
         // The count is published even if the list cannot be read.
         let damaged_offsets = self.store().damage(0, LISTED_MAX).await.unwrap_or_default();
         let (store, header) = (self.store(), self.store().header());
+        let image = self.image.as_ref();
         let storage = ReplicaStorage {
             format: Some(format_of(&header)),
-            damaged_blocks: store.damaged_blocks(),
-            repaired_blocks: store.repaired_blocks(),
+            damaged_blocks: store.damaged_blocks() + image.map_or(0, Image::damaged_blocks),
+            repaired_blocks: store.repaired_blocks() + image.map_or(0, |it| it.repaired_blocks.get()),
             checked: header.scrub.completed,
             is_standalone: header.image_bytes == 0,
             converted_percent: 0,
@@ -77,7 +81,8 @@ impl Daemon {
         let snapshots = self.replica.snapshots();
         let complete = snapshots.iter().filter(|it| it.is_complete);
         let tags = complete.map(|it| SnapshotTag { id: it.spec.id, index: it.spec.index }).collect();
-        let status = Status { file, damaged_offsets, snapshots: Some(held(snapshots)), tags };
+        let image_need = image.and_then(Image::need);
+        let status = Status { file, damaged_offsets, snapshots: Some(held(snapshots)), tags, image_need };
         if self.published.borrow().as_ref() == Some(&status) {
             return Ok(());
         }
@@ -140,6 +145,10 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
             stored_at = Instant::now();
             save(Scrub { offset, ..began }).await?;
         }
+    }
+    // The weekly pass skips the image, which `scpd` scrubs once for all its clones.
+    if let Some(image) = daemon.image.as_ref().filter(|_| share.is_none()) {
+        image.check(store).await?;
     }
     let mut step = 0;
     while let Some(bytes) = daemon.replica.scrub_snapshots(step).await? {

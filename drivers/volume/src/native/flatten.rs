@@ -10,7 +10,7 @@ use scp_host::file::{found, ignore_missing};
 use scp_model::op::EnsureReplica;
 use sha2::{Digest as _, Sha256};
 
-use super::{file_in, header_of, image, is_native};
+use super::{file_in, header_of, image, image_checksums::CHECKSUMS, is_native};
 use crate::{copy::BASE, paths::Paths, stamp::BASE_LENGTH};
 
 /// When a replica's image and its unpacked copy were last written.
@@ -79,8 +79,10 @@ pub(crate) fn unlink_unused_image(paths: &Paths, dir: &Path) -> io::Result<bool>
         sync_dir(dir)?;
     }
     ignore_missing(fs::remove_file(dir.join(BASE)))?;
-    if found(fs::remove_file(dir.join(image::UNPACKED)))?.is_some() {
-        image::remove_unused(paths)?;
+    for name in [image::UNPACKED, CHECKSUMS] {
+        if found(fs::remove_file(dir.join(name)))?.is_some() {
+            image::remove_unused(paths)?;
+        }
     }
     Ok(true)
 }

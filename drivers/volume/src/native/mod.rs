@@ -4,6 +4,7 @@
 pub(crate) mod convert;
 pub(crate) mod flatten;
 mod image;
+pub(crate) mod image_checksums;
 mod source;
 mod status;
 
@@ -197,6 +198,9 @@ impl Copies {
             scrub_lock: paths.run.join("scrub.lock"),
             is_modified: matches!(files.proof()?.trust, Trust::Modified | Trust::Accepted),
         };
+        if let Some((_, digest)) = base {
+            image_checksums::link(paths, &paths.copy(volume, order.epoch), digest);
+        }
         let dir = place::dir_of_file(&paths.copy(volume, order.epoch));
         let is_trusted = files.trusts_snapshots(&snapshots::files::path(&dir, header.snapshot_file))?;
         snapshots::files::remove_except(&dir, if is_trusted { header.snapshot_file } else { 0 })?;

@@ -4,6 +4,7 @@ use scp_model::{ResourceId, fact::ReplicaFile};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    ImageNeed,
     paths::Paths,
     snapshots::{HeldSnapshot, SnapshotTag},
     stamp,
@@ -22,6 +23,8 @@ pub(crate) struct Status {
     /// Tags of the complete snapshots, in the order of their serials.
     #[serde(default)]
     pub(crate) tags: Vec<SnapshotTag>,
+    #[serde(default)]
+    pub(crate) image_need: Option<ImageNeed>,
 }
 
 impl Status {

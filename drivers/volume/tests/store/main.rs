@@ -1,6 +1,7 @@
 //! The contract suite of replica storage. The client is `qemu-io`, which knows nothing of the back end.
 
 mod flatten;
+mod image;
 mod native;
 mod pair;
 mod replicated;

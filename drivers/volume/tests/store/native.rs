@@ -9,7 +9,7 @@ use scp_model::{
     op::{EnsureReplica, StorageOrder},
     volume::{Defect, Mark, ReplicaFormat},
 };
-use scp_volume::{Checksums, Native, copy::export_of, store};
+use scp_volume::{Checksums, ImageNeed, Native, copy::export_of, store};
 use tokio::net::UnixStream;
 
 use crate::{IMAGE, PROGRAM, Server, VOLUME, eventually, order};
@@ -87,6 +87,8 @@ async fn a_bad_sector_in_any_metadata_of_the_only_replica_is_repaired() {
         let mut order = EnsureReplica { key, required: Some(Mark::UNMARKED), ..server.complete(order(3, 5)) };
         server.ensure(EnsureReplica { required: None, ..order.clone() }).await.expect("a replica");
         assert!(server.as_head(5, "write -P 1 0 64k"));
+        // A check waits for a verdict on the image.
+        server.maintain_image(IMAGE, ImageNeed::Checksums).expect_err("its digest is made up");
         for (release, is_running) in [("true", true), ("true", false), (as_of_0_3, false)] {
             for (file, sector) in places {
                 // Stores all checksums, and stops the daemon.

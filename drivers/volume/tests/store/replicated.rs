@@ -2,6 +2,7 @@
 
 mod absence;
 mod backup;
+mod compare;
 mod hardship;
 mod snapshots;
 mod witnesses;

@@ -115,6 +115,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(volume::content))
         .routes(routes!(volume::accept_replica))
         .routes(routes!(volume::zero_damaged_blocks))
+        .routes(routes!(volume::compare_replicas))
         .routes(routes!(iscsi::iscsi_credentials))
         .routes(routes!(explain::explain_volume))
         .routes(routes!(explain::explain_database))

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use scp_cluster::{
     ClusterError,
-    requests::{SLOW, ZeroDamagedBlocks},
+    requests::{CompareReplicas, SLOW, ZeroDamagedBlocks},
 };
 use scp_model::{
     Command, ImageId, Kind, Subject,
@@ -316,6 +316,32 @@ pub(crate) async fn zero_damaged_blocks(
     call.look(Access::ZeroDamagedBlocks, Subject::Resource(key)).await?;
     let offsets = call.cluster().call(node, ZeroDamagedBlocks { volume: key.id }, SLOW).await?;
     call.ok(&v1::ZeroedBlocks { offsets: offsets.map_err(ClusterError::refused)? })
+}
+
+/// Compare the contents of the in-sync replicas for some seconds. Repeat with `next_offset` until that is absent.
+#[utoipa::path(post, path = "/v1/volumes/{name}/compare", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    request_body = v1::ReplicaCompare,
+    responses(
+        (status = 200, body = v1::ReplicaDifferences),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn compare_replicas(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::ReplicaCompare>,
+) -> Answer {
+    let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(volume.project))?;
+    // The only replica of a clone is opened too, which fails if its process is too old to verify its image.
+    let is_clone = call.state.base_image_of(volume.id).is_some();
+    let status = call.state.storage.volumes.get(&volume.id).filter(|it| is_clone || it.in_sync().count() > 1);
+    let node = status.and_then(|it| it.head.map(|head| head.node).or(it.in_sync().next()));
+    let Some((status, node)) = status.zip(node) else { return call.ok(&v1::ReplicaDifferences::default()) };
+    let request = CompareReplicas { volume: volume.id, revision: status.revision, offset: body.offset };
+    let compared = call.cluster().call(node, request, SLOW).await?;
+    let (offsets, next_offset) = compared.map_err(ClusterError::refused)?;
+    call.ok(&v1::ReplicaDifferences { offsets, next_offset })
 }
 
 /// Parses the storage options of a new VM's disk.

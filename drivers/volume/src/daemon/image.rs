@@ -1,0 +1,105 @@
+//! The image under a running replica. The daemon finds damage and publishes it; `scpd` [repairs the image and writes its
+//! checksums](crate::native::image_checksums). A head reads a damaged block from another replica meanwhile.
+
+use std::{
+    cell::Cell,
+    fs, io,
+    path::{Path, PathBuf},
+    rc::Rc,
+    time::Duration,
+};
+
+use scp_store::{
+    BLOCK_BYTES, Extent, Source, Store, VerifiedImage,
+    disk::{Disk, Engine, FileDisk},
+    is_damage,
+};
+
+use crate::native::image_checksums::{CHECKSUMS, ImageNeed};
+
+/// Size of one read of a check.
+const PIECE_BYTES: u64 = 1 << 20;
+/// How often a check looks for checksums that are still being written.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) struct Image {
+    pub(super) disk: Rc<VerifiedImage>,
+    checksums: PathBuf,
+    engine: Engine,
+    /// The image does not match its digest, and has no checksums that could locate the damage.
+    is_rejected: Cell<bool>,
+    pub(super) repaired_blocks: Cell<u64>,
+}
+
+impl Image {
+    pub(super) fn open(path: &Path, engine: &Engine) -> io::Result<Self> {
+        let image = Self {
+            disk: Rc::new(VerifiedImage::new(Box::new(FileDisk::new(fs::File::open(path)?, engine)?))),
+            checksums: path.with_file_name(CHECKSUMS),
+            engine: engine.clone(),
+            is_rejected: Cell::new(false),
+            repaired_blocks: Cell::new(0),
+        };
+        image.open_checksums();
+        Ok(image)
+    }
+
+    fn open_checksums(&self) {
+        let opened = fs::File::open(&self.checksums).and_then(|file| FileDisk::new(file, &self.engine));
+        let Ok(checksums) = opened else { return };
+        self.is_rejected.set(checksums.length() == 0);
+        if checksums.length() > 0 {
+            self.disk.use_checksums(Rc::new(checksums));
+        }
+    }
+
+    pub(super) fn damaged_blocks(&self) -> u64 {
+        (self.disk.damage().len() as u64).max(u64::from(self.is_rejected.get()))
+    }
+
+    pub(super) fn need(&self) -> Option<ImageNeed> {
+        match self.damaged_blocks() {
+            0 => (!self.disk.has_checksums()).then_some(ImageNeed::Checksums),
+            _ => Some(ImageNeed::Repair),
+        }
+    }
+
+    /// Opens new checksums, and forgets the damaged blocks that have been repaired or overwritten.
+    pub(super) async fn refresh(&self, store: &Store) {
+        if self.need().is_some() {
+            self.open_checksums();
+        }
+        for offset in self.disk.damage() {
+            if store.read(offset, BLOCK_BYTES as usize).await.is_err() {
+                return;
+            }
+            self.disk.forget_damage(offset);
+            self.repaired_blocks.set(self.repaired_blocks.get() + 1);
+        }
+    }
+
+    /// Reads the blocks that the replica takes from the image, which records the damaged ones.
+    pub(super) async fn check(&self, store: &Store) -> io::Result<()> {
+        while self.need() == Some(ImageNeed::Checksums) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.open_checksums();
+        }
+        let size = self.disk.length().min(store.header().size_bytes);
+        for mut offset in (0..size).step_by(PIECE_BYTES as usize) {
+            let piece = offset..size.min(offset + PIECE_BYTES);
+            if self.disk.is_hole(piece.clone()).await {
+                continue;
+            }
+            for Extent { bytes, source } in store.extents(piece).await? {
+                if source == Source::Image {
+                    match store.read(offset, bytes as usize).await {
+                        Err(error) if !is_damage(&error) => return Err(error),
+                        Ok(_) | Err(_) => scp_host::background::spend(bytes).await,
+                    }
+                }
+                offset += bytes;
+            }
+        }
+        Ok(())
+    }
+}

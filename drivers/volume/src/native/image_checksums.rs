@@ -1,0 +1,97 @@
+//! Writes the block checksums of the image under a clone, and repairs that image in place. Checksums are computed in the
+//! background for a node's first clone of an image; later clones share them by hard links.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{Advice, fadvise};
+use scp_host::{
+    background,
+    file::{Readers, ignore_missing, make_dir, replace_with, write_private},
+};
+use scp_model::{Digest, ResourceId};
+use scp_store::VerifiedImage;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    flatten::{has_digest, image_times},
+    image::{UNPACKED, repair_unpacked, shared_dir},
+};
+use crate::{
+    copy::{BASE, epochs},
+    paths::Paths,
+};
+
+/// The checksums in a replica's directory. The file is empty if the image was damaged before it had any.
+pub(crate) const CHECKSUMS: &str = "image.sums";
+
+/// What a replica's process needs `scpd` to do for its image. The more urgent variant is first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ImageNeed {
+    Repair,
+    Checksums,
+}
+
+fn raw_name(dir: &Path) -> &'static str {
+    if dir.join(UNPACKED).exists() { UNPACKED } else { BASE }
+}
+
+fn shared(paths: &Paths, dir: &Path, digest: Digest) -> PathBuf {
+    shared_dir(paths).join(format!("{digest}.{}.sums", raw_name(dir)))
+}
+
+/// Gives a replica the checksums of an earlier clone. Returns whether the replica has a file of checksums.
+pub(super) fn link(paths: &Paths, dir: &Path, digest: Digest) -> bool {
+    let own = dir.join(CHECKSUMS);
+    own.exists() || fs::hard_link(shared(paths, dir, digest), own).is_ok()
+}
+
+/// Makes the image under a volume's replica intact, and gives it checksums. A repair needs an intact image in the replica's
+/// directory or in `bases`. This blocks while it reads.
+pub fn maintain_image(
+    paths: &Paths,
+    bases: &Path,
+    volume: ResourceId,
+    digest: Digest,
+    need: ImageNeed,
+) -> io::Result<()> {
+    let dir = epochs(paths, volume)?.into_iter().max().map(|epoch| paths.copy(volume, epoch));
+    let Some(dir) = dir.filter(|dir| dir.join(BASE).exists()) else { return Ok(()) };
+    match need {
+        ImageNeed::Repair => repair(paths, bases, &dir, digest)?,
+        ImageNeed::Checksums if link(paths, &dir, digest) => return Ok(()),
+        ImageNeed::Checksums => {}
+    }
+    let (own, shared, before) = (dir.join(CHECKSUMS), shared(paths, &dir, digest), image_times(&dir));
+    replace_with(&own, Readers::Owner, |file| {
+        let image = fs::File::open(dir.join(raw_name(&dir)))?;
+        let written = VerifiedImage::write_checksums(&image, file, background::spend_blocking);
+        // Verify the image afterwards, so that damage never gets a valid checksum.
+        repair(paths, bases, &dir, digest)?;
+        match image_times(&dir) == before {
+            true => written,
+            false => Err(io::Error::other("the image was repaired while its checksums were computed")),
+        }
+    })?;
+    make_dir(&shared_dir(paths))?;
+    ignore_missing(fs::remove_file(&shared))?;
+    fs::hard_link(own, shared)
+}
+
+fn repair(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<()> {
+    let (base, unpacked, stored) = (dir.join(BASE), dir.join(UNPACKED), bases.join(format!("{digest}.img")));
+    // Replicas use direct I/O, so the page cache could hide the damage that they see.
+    fadvise(fs::File::open(dir.join(raw_name(dir)))?, 0, None, Advice::DontNeed)?;
+    if !has_digest(&base, digest).unwrap_or(false) {
+        if !has_digest(&stored, digest).unwrap_or(false) {
+            if !dir.join(CHECKSUMS).exists() {
+                write_private(dir.join(CHECKSUMS), "")?;
+            }
+            return Err(io::Error::other("the image is damaged, and this server has no intact copy yet"));
+        }
+        scp_drivers::images::overwrite_differences(&fs::File::open(stored)?, &base)?;
+    }
+    if unpacked.try_exists()? { repair_unpacked(paths, &base, digest, &unpacked) } else { Ok(()) }
+}

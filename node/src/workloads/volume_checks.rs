@@ -1,0 +1,104 @@
+//! Keeps the images under this node's replicas intact, and answers the requests about damaged or differing replicas.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use scp_cluster::requests::CompareReplicas;
+use scp_drivers::Images;
+use scp_model::{NodeId, ResourceId, volume::Contents};
+use scp_volume::{ImageNeed, Volumes, snapshots::Peer};
+
+use crate::{machine::Published, proposer::Proposer, services::Service};
+
+/// Interval between rounds. Within it, a replica notices the previous round's repair and publishes that.
+const INTERVAL: Duration = Duration::from_secs(6);
+
+/// Gives the images under clones checksums, and repairs them when a replica finds damage.
+pub(crate) struct ImageRepair {
+    published: Published,
+    images: Arc<Images>,
+    volumes: Arc<Volumes>,
+    pause: Duration,
+}
+
+impl ImageRepair {
+    pub(crate) fn new(published: Published, images: Arc<Images>, volumes: Arc<Volumes>) -> Self {
+        Self { published, images, volumes, pause: INTERVAL }
+    }
+
+    async fn maintain(&self, volume: ResourceId, need: ImageNeed) -> Result<()> {
+        let digest = {
+            let state = self.published.state();
+            let image = state.base_image_of(volume).and_then(|image| state.compute.images.get(&image));
+            let Some(image) = image else { return Ok(()) };
+            image.content.digest
+        };
+        let attempt = || {
+            let (paths, bases) = (self.volumes.paths().clone(), self.images.bases());
+            tokio::task::spawn_blocking(move || {
+                scp_volume::maintain_image(&paths, &bases, volume, digest, need)
+            })
+        };
+        if attempt().await?.is_err() {
+            // If the chunks cannot rebuild the stored image, this removes it, and the agent fetches it again.
+            self.images.verify_base(digest).await?;
+            attempt().await??;
+        }
+        Ok(())
+    }
+}
+
+impl Service for ImageRepair {
+    const NAME: &str = "image-repair";
+    /// Each attempt reads a whole image.
+    const RETRY: Duration = Duration::from_secs(60);
+    const DEADLINE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let mut outcome = Ok(());
+        for (need, volume) in self.volumes.image_needs() {
+            // The repair for an earlier volume also covers the other clones of its image.
+            if self.volumes.image_needs().contains(&(need, volume)) {
+                let result = self.maintain(volume, need).await;
+                outcome = outcome
+                    .and(result.with_context(|| format!("cannot verify the image of volume {volume}")));
+            }
+        }
+        self.pause = if outcome.is_ok() { INTERVAL } else { Self::RETRY };
+        outcome
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(self.pause).await;
+    }
+}
+
+pub(crate) async fn zero(volumes: &Volumes, volume: ResourceId) -> Result<Vec<u64>, String> {
+    volumes.zero_damaged_blocks(volume).await.map_err(|error| error.to_string())
+}
+
+pub(crate) async fn compare(
+    volumes: &Volumes,
+    proposer: &Proposer,
+    request: &CompareReplicas,
+) -> Result<(Vec<u64>, Option<u64>), String> {
+    let CompareReplicas { volume, revision, offset } = *request;
+    let before = proposer.published.state();
+    let status = before.storage.volumes.get(&volume).ok_or("the volume does not exist")?;
+    let peer = |node: NodeId| Some((node, before.nodes.get(&node)?.profile.mesh_address.ip()));
+    let peers: Vec<Peer> =
+        status.in_sync().filter(|node| status.is_current(*node)).filter_map(peer).collect();
+    let (offsets, next) =
+        volumes.compare_replicas(volume, &peers, offset).await.map_err(|error| error.to_string())?;
+    if offsets.is_empty() {
+        return Ok((offsets, next));
+    }
+    let after = proposer.published.state();
+    if after.storage.volumes.get(&volume).is_none_or(|it| it.revision != revision || it.head != status.head) {
+        return Err("its head or its replicas changed meanwhile".into());
+    }
+    if status.head.is_none() && status.contents == Contents::MayDiffer {
+        return Err("it has not been opened since a crash; start its VM".into());
+    }
+    Ok((offsets, next))
+}

@@ -16,6 +16,8 @@ pub struct Workspace {
     pub limits: Limits,
     /// The directory for temporary files, which have no names; `None` for the system's default.
     pub directory: Option<PathBuf>,
+    /// Leaves the temporary files in `directory` with names, so that the caller can overwrite them.
+    pub keeps_files: bool,
     /// Flag that another thread sets to end the work early. Any result is then incomplete, and must be
     /// discarded.
     pub stop: Arc<AtomicBool>,
@@ -23,6 +25,10 @@ pub struct Workspace {
 
 impl Workspace {
     pub fn temporary_file(&self) -> Result<File> {
+        if let Some(directory) = self.directory.as_ref().filter(|_| self.keeps_files) {
+            let kept = tempfile::NamedTempFile::new_in(directory).and_then(|file| Ok(file.keep()?.0));
+            return kept.map_err(Error::temporary);
+        }
         self.directory
             .as_ref()
             .map_or_else(tempfile::tempfile, tempfile::tempfile_in)

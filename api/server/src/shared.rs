@@ -41,7 +41,7 @@ pub struct Options {
     pub idle_timeout: Duration,
     /// Serve `/metrics` to anybody: for a scraper within the operators' own network.
     pub open_metrics: bool,
-    /// Directory in which uploaded packages are stored and unpacked, as unnamed files.
+    /// Directory in which uploaded packages are stored and unpacked.
     pub staging_dir: PathBuf,
     /// Directory for the logouts that wait for a quorum. If `None`, a restart forgets them.
     pub logouts_dir: Option<PathBuf>,

@@ -1,7 +1,7 @@
 //! Temporary copies of raw archives on this node, and the [readers](super::reader) that work on them.
 //!
 //! # Guarantees
-//! - No file has a name or outlasts its request, so the kernel frees all of them when the process ends, however it ends.
+//! - Each file is [overwritten](scp_host::shredder) and removed after its request, also after a crash.
 //! - Their number and size, the number of readers and a reader's time are bounded, and [`RESERVE_BYTES`] of the disk stay free.
 
 use std::{fs::File, io, sync::Arc, time::Duration};
@@ -22,7 +22,7 @@ use tokio::{
 use super::{
     errors::internal,
     problem::{Code, shown},
-    reader::{Failure, Files, Reader, jobs::Job},
+    reader::{Failure, Files, Reader, jobs::Job, shredder},
 };
 use crate::v1::Problem;
 
@@ -78,10 +78,14 @@ impl Staging {
         Ok((file.into_std().await, room))
     }
 
-    /// A file without a name.
+    /// A file that is removed once it is closed.
     pub(crate) async fn new_file(&self) -> Result<File, Problem> {
-        let directory = self.reader.directory.clone();
-        let file = spawn_blocking(move || tempfile::tempfile_in(directory)).await;
+        let Reader { program, directory } = self.reader.clone();
+        let create = move || match program {
+            Some(_) => shredder(&directory).create_file(&uuid::Uuid::new_v4().to_string()),
+            None => tempfile::tempfile_in(directory),
+        };
+        let file = spawn_blocking(create).await;
         file.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
     }
 

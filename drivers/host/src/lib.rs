@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`file`] | atomic, durable file writes |
+//! | [`shredder`] | overwrites unencrypted files after their last use |
 //! | [`keys`] | unwrapped project keys, and the keys of volumes and databases |
 //! | [`priority`] | CPU, I/O and memory priorities |
 //! | [`process`] | processes that outlive `scpd` |
@@ -30,6 +31,7 @@ pub mod priority;
 pub mod process;
 pub mod program;
 pub mod replaced;
+pub mod shredder;
 pub mod supervisor;
 pub mod tripwire;
 pub mod watchdog;

@@ -396,6 +396,30 @@ async fn removing_an_image_keeps_what_others_share() {
     images.carry_out(&Op::RemoveImage { image: other }).await.expect("twice is once");
 }
 
+#[tokio::test]
+async fn the_chunks_and_all_base_files_of_a_removed_image_are_overwritten() {
+    use std::os::fd::AsRawFd;
+
+    use rustix::fs::{Mode, OFlags, open};
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
+    let mut handles = Vec::new();
+    // The second upload replaces the base file. A handle retains the blocks, and does not count as a reader.
+    for _ in 0..2 {
+        take(&images, &disk(0)).await.expect("a disk");
+        let files = [files_under(&images.bases()), files_under(&images.dir().join("chunks"))].concat();
+        handles.extend(files.iter().map(|path| open(path, OFlags::PATH, Mode::empty()).expect("opens")));
+    }
+    images.remove(IMAGE).await.expect("is removed");
+    images.shredder().sweep().expect("overwrites");
+    assert_eq!(handles.len(), 6);
+    for handle in handles {
+        let left = fs::read(format!("/proc/self/fd/{}", handle.as_raw_fd())).expect("reads");
+        assert!(!left.is_empty() && left.iter().all(|byte| *byte == 0));
+    }
+}
+
 #[test]
 fn a_full_disk_is_a_clear_error_and_leaves_nothing_half_written() {
     support::in_server("a_full_disk_is_a_clear_error_and_leaves_nothing_half_written", || {

@@ -3,7 +3,9 @@
 //! ```text
 //! DATA/VOLUME/EPOCH/disk.raw     a replica, under the epoch of its placement; disk.qcow2 before its conversion
 //! DATA/VOLUME/EPOCH/base.img     the image that it is a clone of; base.raw is a qcow2 image unpacked
-//! DATA/unpacked                  one more link to each base.raw, by which replicas share it
+//! DATA/VOLUME/EPOCH/image.sums   the checksums of the image's blocks
+//! DATA/unpacked                  one more link to each base.raw and image.sums, by which replicas share them
+//! DATA/shredder                  the last link to each base.raw, by which it is overwritten
 //! DATA/VOLUME/EPOCH/stamp        the replica's last mark; on an added disk it is beside the file there
 //! DATA/VOLUME/EPOCH/snapshots-*  the replica's snapshots; also beside the file
 //! DATA/VOLUME/served             the newest head that the replica ever served
@@ -24,7 +26,7 @@
 
 use std::path::{Path, PathBuf};
 
-use scp_host::file::parsed_names;
+use scp_host::{file::parsed_names, shredder::Shredder};
 use scp_model::{Epoch, ResourceId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +45,11 @@ impl Paths {
 
     pub fn copy(&self, volume: ResourceId, epoch: Epoch) -> PathBuf {
         self.volume(volume).join(epoch.0.to_string())
+    }
+
+    /// The shredder of unpacked images.
+    pub fn shredder(&self) -> Shredder {
+        Shredder(self.data.join("shredder"))
     }
 
     /// The directory of the VMs' files that are not volumes.

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use scp_client::local::LocalRemnant;
 
 /// The folders of the data directory that have tenants' data. A name that ends with `-` is a prefix.
-const FOLDERS: [(&str, &str); 16] = [
+const FOLDERS: [(&str, &str); 17] = [
     ("raft", "the city's log, with names, settings and the user data of VMs"),
     ("raft-before-", "the city's log from before a recovery"),
     ("audit", "the audit log"),
@@ -22,6 +22,7 @@ const FOLDERS: [(&str, &str); 16] = [
     (crate::backups::WORKSPACE, "encrypted indexes of backup targets"),
     ("vaults", "encrypted backups of partner cities"),
     ("images", "images, snapshots and packages"),
+    ("uploads", "uploaded packages"),
     ("volumes", "replicas of volumes"),
     ("databases", "members of databases"),
     ("compute/vms", "files of VMs"),

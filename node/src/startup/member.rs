@@ -45,7 +45,7 @@ use crate::{
     profile::{self, Profile},
     proposer::Proposer,
     renewal::Renewal,
-    scrub::{ImageAndCopyScrub, ImageScrub},
+    scrub::{ImageAndCopyScrub, ImageScrub, Shredding},
     serve,
     server::Server,
     server_checks,
@@ -55,6 +55,7 @@ use crate::{
     vault::{VaultExpiry, Vaults, runs::VaultRuns},
     volume_backups::VolumeBackups,
     volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
+    workloads::volume_checks::ImageRepair,
 };
 
 /// The inputs for starting a member.
@@ -292,8 +293,18 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         databases: start.server.engines.databases.clone(),
     });
     core.start_service(BackgroundBudget { published: proposer.published.clone(), applied_mib_s: None });
+    let mut shredders = vec![scp_api::server::reader::shredder(data_dir), start.server.images.shredder()];
+    shredders.extend(start.server.engines.volumes.iter().map(|it| it.paths().shredder()));
+    core.start_service(Shredding(shredders));
     let scrub = ImageScrub(start.server.images.clone());
     core.start_service(ImageAndCopyScrub(scrub, start.server.engines.volumes.clone()));
+    if let Some(volumes) = start.server.engines.volumes.clone() {
+        core.start_service(ImageRepair::new(
+            proposer.published.clone(),
+            start.server.images.clone(),
+            volumes,
+        ));
+    }
     crate::apps::start_acme(core);
     if let Some(history) = start.server.engines.history.clone() {
         core.start_service(Sampler::new(history, proposer.clone(), start.server.engines.clone()));

@@ -1,10 +1,11 @@
 //! Checks the images on this node for damage. A damaged chunk is removed; the agent then finds it missing, reports that, and
-//! fetches it again.
+//! fetches it again. Also overwrites removed images and uploads.
 
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use scp_drivers::Images;
+use scp_host::shredder::Shredder;
 
 use crate::services::Service;
 
@@ -12,6 +13,29 @@ use crate::services::Service;
 const INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Delay before the first scrub, because a node is busy right after its start.
 const AFTER_START: Duration = Duration::from_secs(3600);
+
+/// Interval between sweeps of the shredders, whose directories are small.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Overwrites the removed images and uploads that nothing uses any more.
+pub(crate) struct Shredding(pub(crate) Vec<Shredder>);
+
+impl Service for Shredding {
+    const NAME: &str = "shredder";
+    const DEADLINE: Duration = INTERVAL;
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let mut outcome = Ok(());
+        for shredder in self.0.clone() {
+            outcome = outcome.and(shredder.sweep_detached(()).await);
+        }
+        Ok(outcome?)
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+    }
+}
 
 pub struct ImageScrub(pub Arc<Images>);
 

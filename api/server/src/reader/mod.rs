@@ -14,12 +14,15 @@ use std::{
     fs::File,
     io,
     os::fd::OwnedFd,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
 };
 
-use scp_host::program::{Limit, wait};
+use scp_host::{
+    program::{Limit, wait},
+    shredder::Shredder,
+};
 use scp_package::{ErrorKind, Limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
@@ -41,6 +44,11 @@ const RESULT_BYTES_MAX: u64 = 8 << 20;
 /// Starts this program with the argument [`COMMAND`].
 pub type Program = fn() -> io::Result<Command>;
 
+/// The shredder of staged uploads and readers' files. A node that has a [`Program`] must sweep it periodically.
+pub fn shredder(staging_dir: &Path) -> Shredder {
+    Shredder(staging_dir.join("uploads"))
+}
+
 #[derive(Serialize, Deserialize)]
 struct Order {
     job: Job,
@@ -48,6 +56,9 @@ struct Order {
     bytes_max: u64,
     /// An empty directory: the child's root, and the place of its temporary files.
     directory: PathBuf,
+    /// Whether the temporary files stay for the shredder.
+    #[serde(default)]
+    keeps_files: bool,
 }
 
 /// Why a job has no result.
@@ -99,7 +110,8 @@ impl Reader {
         files: Files,
         bytes_max: u64,
     ) -> Result<T, Failure> {
-        let order = Order { job, bytes_max, directory: self.directory.clone() };
+        let order =
+            Order { job, bytes_max, directory: self.directory.clone(), keeps_files: self.program.is_some() };
         let result = match self.program {
             Some(program) => in_child(program, order, files).await?,
             None => on_thread(move || order.execute(files)).await??,
@@ -114,7 +126,12 @@ impl Order {
         let limits = Limits { bytes: self.bytes_max, ..Limits::default() };
         self.job.execute(
             files,
-            scp_package::Workspace { limits, directory: Some(self.directory), ..Default::default() },
+            scp_package::Workspace {
+                limits,
+                directory: Some(self.directory),
+                keeps_files: self.keeps_files,
+                ..Default::default()
+            },
         )
     }
 }
@@ -125,10 +142,9 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 }
 
 async fn in_child(program: Program, order: Order, files: Files) -> Result<String, Failure> {
-    let parent = order.directory;
-    let root = on_thread(move || tempfile::Builder::new().prefix(".reader-").tempdir_in(parent)).await??;
-    let order =
-        serde_json::to_vec(&Order { directory: root.path().into(), ..order }).map_err(io::Error::other)?;
+    let (parent, name) = (shredder(&order.directory), format!(".reader-{}", uuid::Uuid::new_v4()));
+    let (directory, _lock) = on_thread(move || parent.create_dir(&name)).await??;
+    let order = serde_json::to_vec(&Order { directory, ..order }).map_err(io::Error::other)?;
     let (mut socket, theirs) = UnixStream::pair()?;
     let theirs = theirs.into_std()?;
     theirs.set_nonblocking(false)?;

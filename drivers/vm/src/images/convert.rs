@@ -29,6 +29,7 @@ use futures::{Stream, StreamExt, stream};
 use scp_host::{
     file::{ignore_missing, make_dir},
     lock,
+    shredder::Shredder,
 };
 use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
 use scp_sandbox::{Group, IDS, Root, Sandbox, Sandboxes, USER};
@@ -64,6 +65,7 @@ const TARGET: &str = "target";
 /// The conversions of a node.
 pub(super) struct Converter {
     sandboxes: Sandboxes,
+    shredder: Shredder,
     dir: PathBuf,
     started: AtomicU32,
     percents: Mutex<BTreeMap<ImageId, Weak<AtomicU8>>>,
@@ -71,7 +73,7 @@ pub(super) struct Converter {
 
 impl Converter {
     /// Removes what an earlier process left in both directories.
-    pub(super) async fn open(dir: PathBuf, run: PathBuf) -> io::Result<Self> {
+    pub(super) async fn open(dir: PathBuf, run: PathBuf, shredder: Shredder) -> io::Result<Self> {
         let sandboxes = Sandboxes { run };
         make_dir(&dir)?;
         for entry in fs::read_dir(&dir)? {
@@ -81,7 +83,7 @@ impl Converter {
                 tracing::warn!(%error, "an interrupted conversion was not removed");
             }
         }
-        Ok(Self { sandboxes, dir, started: AtomicU32::new(0), percents: Mutex::default() })
+        Ok(Self { sandboxes, shredder, dir, started: AtomicU32::new(0), percents: Mutex::default() })
     }
 
     /// Progress in percent, or `None` before the source is complete. The first half is `qemu-img`'s work, and
@@ -127,7 +129,7 @@ impl Converter {
         let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
         let (data, root) = (self.dir.join(&name), Root::of_node());
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 1, root, data };
-        Job { sandboxes: self.sandboxes.clone(), sandbox, source }
+        Job { sandboxes: self.sandboxes.clone(), shredder: self.shredder.clone(), sandbox, source }
     }
 }
 
@@ -145,7 +147,7 @@ async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()>
     ignore_missing(tokio::fs::remove_dir_all(dir).await)
 }
 
-/// Streams a file and closes it at its end, which frees its space before the image's base file is assembled.
+/// Streams a file and closes it at its end, so that the image's base file can have its space.
 fn read(file: tokio::fs::File, total: u64, percent: Arc<AtomicU8>) -> impl Stream<Item = io::Result<Bytes>> {
     stream::try_unfold((file, 0, percent), move |state| async move {
         let (mut file, done, percent) = state;
@@ -159,6 +161,7 @@ fn read(file: tokio::fs::File, total: u64, percent: Arc<AtomicU8>) -> impl Strea
 /// One conversion.
 struct Job {
     sandboxes: Sandboxes,
+    shredder: Shredder,
     sandbox: Sandbox,
     source: Source,
 }
@@ -206,6 +209,7 @@ impl Job {
         grant(dir, 0o751)?;
         for (name, mode) in [(SOURCE, 0o640), (TARGET, 0o660)] {
             File::create_new(dir.join(name))?;
+            self.shredder.track(&dir.join(name))?;
             grant(&dir.join(name), mode)?;
         }
         Ok(())

@@ -25,9 +25,7 @@ use scp_model::{
 
 use super::{
     Images, Progress,
-    store::{
-        Kind, Pins, chunk_bytes, digest_of, disk_error, manifest_bytes, manifest_digests, remove_if_there,
-    },
+    store::{Kind, Pins, chunk_bytes, digest_of, disk_error, manifest_bytes, manifest_digests},
 };
 use crate::DriverError;
 
@@ -148,7 +146,7 @@ impl Images {
         let read = self.on_disk(doing, move |store| {
             let manifest = store.read(wanted.digest, wanted.bytes)?.unwrap_or_default();
             if digest_of(&manifest) != wanted.digest {
-                remove_if_there(&store.chunk_path(wanted.digest))?;
+                store.shredder.remove(&store.chunk_path(wanted.digest))?;
                 return Ok(None);
             }
             Ok(manifest_digests(&manifest))

@@ -9,6 +9,7 @@
 //! # Guarantees
 //! - An image that is reported as held was checked byte by byte on this node, and is on disk.
 //! - The files are authoritative; the sled index beside them may be deleted at any time.
+//! - Removed data is [overwritten](scp_host::shredder) before its blocks become free.
 //! - A full disk is a clear, retryable error and leaves nothing half-written.
 //!
 //! # Assumptions
@@ -34,11 +35,12 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_host::lock;
+use scp_host::{lock, shredder::Shredder};
 use scp_model::{Digest, Fact, ImageId, Op};
 use tokio::sync::mpsc;
 
@@ -47,6 +49,9 @@ pub use second_opinion::{SEARCH_PATH, installed};
 pub use self::scrub::overwrite_differences;
 use crate::{ChunkSource, Driver, DriverError};
 use store::{Kind, Store, disk_error};
+
+/// How long a removal waits for its files to be overwritten. Larger ones are finished in the background.
+const OVERWRITE_WAIT: Duration = Duration::from_secs(5);
 
 /// The images of one node.
 pub struct Images {
@@ -58,6 +63,8 @@ pub struct Images {
     /// See [`fetch::TRANSFERS_MAX`].
     transfers: tokio::sync::Semaphore,
     converter: Option<convert::Converter>,
+    /// Limits the sweeps that removals start to one thread.
+    sweep: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Why data was not accepted as an image.
@@ -118,12 +125,13 @@ impl Images {
             fetches: Mutex::default(),
             transfers: tokio::sync::Semaphore::new(fetch::TRANSFERS_MAX),
             converter: None,
+            sweep: Arc::default(),
         })
     }
 
     /// Lets [`Images::take`] convert the disks of other hypervisors, in sandboxes whose state is in `run`.
     pub async fn with_conversion(self, run: PathBuf) -> io::Result<Self> {
-        let converter = convert::Converter::open(self.dir().join("converting"), run).await?;
+        let converter = convert::Converter::open(self.dir().join("converting"), run, self.shredder()).await?;
         Ok(Self { converter: Some(converter), ..self })
     }
 
@@ -135,6 +143,11 @@ impl Images {
     /// The directory of the base files below overlays, each named `<digest>.img`.
     pub fn bases(&self) -> PathBuf {
         self.store.bases()
+    }
+
+    /// The shredder of removed files, which the caller must sweep periodically.
+    pub fn shredder(&self) -> Shredder {
+        self.store.shredder.clone()
     }
 
     pub fn dir(&self) -> &Path {
@@ -171,6 +184,9 @@ impl Images {
             store.collect(&candidates)
         })
         .await?;
+        let sweep = async { self.shredder().sweep_detached(self.sweep.clone().lock_owned().await).await };
+        // The periodic sweep retries and reports a failure.
+        let _ = tokio::time::timeout(OVERWRITE_WAIT, sweep).await;
         Ok(vec![Fact::ImageGone { image }])
     }
 }

@@ -20,7 +20,7 @@ use scp_model::{Digest, ImageId};
 
 use super::{
     Images, ScrubReport,
-    store::{Kind, Store, digest_of, is_zero, remove_if_there},
+    store::{Kind, Store, digest_of, is_zero},
 };
 use crate::DriverError;
 
@@ -100,7 +100,7 @@ impl Images {
                 return Ok(());
             }
             tracing::warn!(%digest, "a base file is damaged or missing, and is rebuilt");
-            rebuild_base(store, digest).or_else(|error| remove_if_there(&base).and(Err(error)))
+            rebuild_base(store, digest).or_else(|error| store.shredder.remove(&base).and(Err(error)))
         })
         .await
     }
@@ -163,7 +163,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
             index.note_sound(digest);
         } else {
             tracing::warn!(%digest, "a chunk was damaged on disk and has been removed");
-            remove_if_there(&store.chunk_path(digest))?;
+            store.shredder.remove(&store.chunk_path(digest))?;
             report.chunks_damaged.push(digest);
         }
     }
@@ -184,7 +184,7 @@ fn demote_damaged(store: &Store, report: &mut ScrubReport) -> io::Result<()> {
             tracing::warn!(%image, repaired = base_is_sound, "a base file was damaged on disk");
         }
         if !base_is_sound {
-            remove_if_there(&base)?;
+            store.shredder.remove(&base)?;
         }
         let chunks = store.chunks_of(&content)?;
         let chunks_are_sound = chunks.len() as u64 == content.chunk_count() + 1

@@ -7,6 +7,7 @@
 //! <dir>/wanted/<image>    record: the image is being fetched; keeps its chunks from being collected
 //! <dir>/tmp/              half-written files; emptied when the store is opened
 //! <dir>/converting/       uploads that are being converted
+//! <dir>/shredder/         removed files, until they are unused and overwritten
 //! <dir>/index/            sled: the scrub's progress. May be deleted at any time
 //! ```
 //!
@@ -33,6 +34,7 @@ use std::{
 use scp_host::{
     file::{found, ignore_missing},
     lock,
+    shredder::Shredder,
 };
 use scp_model::{
     Digest, ImageId,
@@ -64,6 +66,8 @@ pub enum Kind {
 /// The files of one store.
 pub struct Store {
     dir: PathBuf,
+    /// Removes and replaces every file that has an image's data.
+    pub shredder: Shredder,
     pins: Mutex<BTreeMap<Digest, usize>>,
     temporary: AtomicU64,
 }
@@ -101,6 +105,7 @@ impl Drop for Pins {
 pub struct Temporary {
     path: PathBuf,
     file: File,
+    shredder: Shredder,
     placed: bool,
     unsynced_bytes: usize,
 }
@@ -141,7 +146,7 @@ impl Temporary {
 
     fn place_as_it_is(mut self, to: &Path) -> io::Result<()> {
         self.file.sync_all()?;
-        fs::rename(&self.path, to)?;
+        self.shredder.rename(&self.path, to)?;
         self.placed = true;
         sync_parent(to)
     }
@@ -150,7 +155,7 @@ impl Temporary {
 impl Drop for Temporary {
     fn drop(&mut self) {
         if !self.placed {
-            let _ = fs::remove_file(&self.path);
+            let _ = self.shredder.remove(&self.path);
         }
     }
 }
@@ -200,14 +205,24 @@ pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
 impl Store {
     /// Opens the store, makes its directories and removes what a crash left half-written.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
-        let directories =
-            [("chunks", 0o700), ("base", 0o711), ("held", 0o700), ("wanted", 0o700), ("index", 0o700)];
+        let directories = [
+            ("chunks", 0o700),
+            ("base", 0o711),
+            ("held", 0o700),
+            ("wanted", 0o700),
+            ("index", 0o700),
+            ("shredder", 0o700),
+        ];
         for (name, mode) in directories {
             fs::create_dir_all(dir.join(name))?;
             fs::set_permissions(dir.join(name), fs::Permissions::from_mode(mode))?;
         }
         // QEMU runs as its own user and must be able to open the base files, but not to list the directory.
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o711))?;
+        let shredder = Shredder(dir.join("shredder"));
+        for entry in found(fs::read_dir(dir.join("tmp")))?.into_iter().flatten() {
+            shredder.track(&entry?.path())?;
+        }
         ignore_missing(fs::remove_dir_all(dir.join("tmp")))?;
         fs::DirBuilder::new().mode(0o700).create(dir.join("tmp"))?;
         for base in fs::read_dir(dir.join("base"))? {
@@ -215,7 +230,7 @@ impl Store {
         }
         sync_parent(&dir.join("chunks"))?;
         sync_parent(&dir)?;
-        Ok(Self { dir, pins: Mutex::default(), temporary: AtomicU64::new(0) })
+        Ok(Self { dir, shredder, pins: Mutex::default(), temporary: AtomicU64::new(0) })
     }
 
     pub fn dir(&self) -> &Path {
@@ -243,7 +258,7 @@ impl Store {
         let number = self.temporary.fetch_add(1, Ordering::Relaxed);
         let path = self.dir.join("tmp").join(number.to_string());
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        Ok(Temporary { path, file, placed: false, unsynced_bytes: 0 })
+        Ok(Temporary { path, file, shredder: self.shredder.clone(), placed: false, unsynced_bytes: 0 })
     }
 
     /// Moves a complete base file to its final path.
@@ -262,6 +277,7 @@ impl Store {
         if self.has(digest, bytes.len() as u64) {
             return Ok(());
         }
+        self.shredder.make_room(CHUNK_BYTES);
         let path = self.chunk_path(digest);
         let shard = path.parent().expect("a chunk's path has its shard as parent");
         if !shard.exists() {
@@ -312,10 +328,11 @@ impl Store {
                 self.read(*digest, CHUNK_BYTES)?.ok_or_else(|| damaged(format!("{digest} is missing")))?;
             if digest_of(&bytes) != *digest || bytes.len() as u64 != chunk_bytes(index, content.size_bytes) {
                 // Remove the chunk even if it is pinned: it does not match its name.
-                remove_if_there(&self.chunk_path(*digest))?;
+                self.shredder.remove(&self.chunk_path(*digest))?;
                 return Err(damaged(format!("chunk {digest} was damaged on disk and has been removed")));
             }
             whole.update(&bytes);
+            self.shredder.make_room(CHUNK_BYTES);
             temporary.append(&bytes)?;
         }
         let digest = Digest(whole.finalize().into());
@@ -341,7 +358,7 @@ impl Store {
 
     pub fn remove_record(&self, kind: Kind, image: ImageId) -> io::Result<()> {
         let path = self.records_dir(kind).join(image.to_string());
-        remove_if_there(&path)?;
+        ignore_missing(fs::remove_file(&path))?;
         sync_parent(&path)
     }
 
@@ -413,12 +430,12 @@ impl Store {
         let referenced = self.referenced()?;
         let spoken_for = |digest: &Digest| referenced.contains(digest) || pins.contains_key(digest);
         for digest in candidates.iter().filter(|digest| !spoken_for(digest)) {
-            remove_if_there(&self.chunk_path(*digest))?;
+            self.shredder.remove(&self.chunk_path(*digest))?;
         }
         let held: BTreeSet<PathBuf> =
             self.records(Kind::Held)?.values().map(|content| self.base_path(content.digest)).collect();
         for path in bases.iter().map(fs::DirEntry::path).filter(|path| !held.contains(path)) {
-            remove_if_there(&path)?;
+            self.shredder.remove(&path)?;
         }
         Ok(())
     }
@@ -427,10 +444,6 @@ impl Store {
 /// Size of an image's manifest in bytes.
 pub fn manifest_bytes(content: &ImageContent) -> u64 {
     content.chunk_count() * 32
-}
-
-pub fn remove_if_there(path: &Path) -> io::Result<()> {
-    ignore_missing(fs::remove_file(path))
 }
 
 fn read_record(path: &Path) -> io::Result<Option<ImageContent>> {

@@ -22,7 +22,7 @@ pub(crate) const UNPACKED: &str = "base.raw";
 /// Serialises unpacking, because VMs are often created together from one image.
 static UNPACKING: Mutex<()> = Mutex::new(());
 
-fn shared_dir(paths: &Paths) -> PathBuf {
+pub(super) fn shared_dir(paths: &Paths) -> PathBuf {
     paths.data.join("unpacked")
 }
 
@@ -46,7 +46,7 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
     let shared = shared_dir(paths).join(format!("{digest}-{}.raw", fs::metadata(&base)?.ino()));
     ignore_missing(fs::remove_file(&own))?;
     if !is_complete(&shared) || fs::hard_link(&shared, &own).is_err() {
-        unpack(&base, &own)?;
+        unpack(paths, &base, &own)?;
         make_dir(&shared_dir(paths))?;
         ignore_missing(fs::remove_file(&shared))?;
         fs::hard_link(&own, &shared)?;
@@ -71,7 +71,7 @@ pub(crate) fn open_raw(
     let _turn = lock(&UNPACKING);
     make_dir(&shared_dir(paths))?;
     let raw = shared_dir(paths).join("temporary.raw");
-    unpack(image, &raw)?;
+    unpack(paths, image, &raw)?;
     let file = fs::File::open(&raw)?;
     ignore_missing(fs::remove_file(raw))?;
     Ok(file)
@@ -101,12 +101,13 @@ pub fn scrub_unpacked(paths: &Paths, bases: &Path) -> io::Result<()> {
     outcome
 }
 
-fn unpack(image: &Path, raw: &Path) -> io::Result<()> {
+fn unpack(paths: &Paths, image: &Path, raw: &Path) -> io::Result<()> {
     let unfinished = raw.with_extension("raw.new");
     // Remove the file first, because a qemu-img started by an earlier `scpd` may still be writing to it.
     ignore_missing(fs::remove_file(&unfinished))?;
     fs::File::create(&unfinished)?;
     close_to_others(&unfinished)?;
+    paths.shredder().track(&unfinished)?;
     // Use direct I/O, because gigabytes of dirty pages would stall every other sync on the disk, including
     // the Raft log's.
     let is_direct = rustix::fs::fcntl_setfl(fs::File::open(&unfinished)?, rustix::fs::OFlags::DIRECT).is_ok();
@@ -123,7 +124,9 @@ fn unpack(image: &Path, raw: &Path) -> io::Result<()> {
 /// Removes the unpacked images that no replica links to.
 pub(crate) fn remove_unused(paths: &Paths) -> io::Result<()> {
     for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
-        if entry.metadata().is_ok_and(|file| file.nlink() == 1) {
+        // Release 0.3 tracked no files. The two links of an unused file are this one and the shredder's.
+        paths.shredder().track(&entry.path())?;
+        if entry.metadata().is_ok_and(|file| file.nlink() == 2) {
             ignore_missing(fs::remove_file(entry.path()))?;
         }
     }

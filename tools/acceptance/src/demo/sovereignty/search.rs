@@ -15,8 +15,10 @@ use crate::demo::common::items;
 
 /// The kinds of `scpctl where` that account for a file, by the start of its path. The first match counts, and its first kind is
 /// the name of the place. Nothing accounts for any other file.
-const PLACES: [(&str, &[&str]); 14] = [
+const PLACES: [(&str, &[&str]); 16] = [
     ("/var/lib/scp/volumes/unpacked/", &["image_copy"]),
+    ("/var/lib/scp/volumes/shredder/", &["image_copy"]),
+    ("/var/lib/scp/uploads/", &["image_copy"]),
     ("/var/lib/scp/volumes/", &["volume_copy"]),
     ("/var/lib/scp/databases/", &["database_member"]),
     ("/var/lib/scp/backups/", &["database_backup"]),

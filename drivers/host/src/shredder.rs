@@ -1,0 +1,281 @@
+//! Overwrites files with unencrypted data before their blocks become free.
+//!
+//! ```text
+//! track: one more hard link, in the shredder's directory ─▶ no other link, and not open ─▶ sweep: zeros, sync, unlink
+//! ```
+//! # Guarantees
+//! - A file that has another name, or that any process has open, is not changed.
+//! - The directory is the only state, so the next sweep finishes the work after a crash.
+//! - Only allocated ranges are written, in small synced steps within the [background budget](crate::background).
+//!
+//! # Caveats
+//! SSDs and copy-on-write storage write the zeros elsewhere, and may retain the old blocks.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    },
+    path::{Path, PathBuf},
+    sync::Mutex,
+    time::Duration,
+};
+
+use rustix::{
+    fs::{FlockOperation, SeekFrom, flock, seek, statvfs},
+    io::Errno,
+};
+
+use crate::file::{found, ignore_missing, make_private_dir, sync_dir};
+
+/// Bytes between two syncs. Other syncs on the disk, such as the Raft log's, can wait for that much.
+const STEP_BYTES: u64 = 4 << 20;
+/// Time for an `open` or `link` to finish that resolved a file's last name just before its removal.
+const SETTLE: Duration = Duration::from_millis(500);
+/// With less free space than this, a writer waits for a sweep.
+const RESERVE_BYTES: u64 = 512 << 20;
+/// From `asm-generic/fcntl.h`.
+const F_SETSIG: libc::c_int = 10;
+
+/// Keeps a path on the same file between tracking and unlinking it.
+static NAMES: Mutex<()> = Mutex::new(());
+
+/// A directory of files that are overwritten after their last use. All methods block, except the `async` one.
+#[derive(Debug, Clone)]
+pub struct Shredder(pub PathBuf);
+
+impl Shredder {
+    /// Has a file of the same file system overwritten once it is removed and closed. Does nothing if it is missing.
+    pub fn track(&self, path: &Path) -> io::Result<()> {
+        let Some(file) = found(path.symlink_metadata())?.filter(fs::Metadata::is_file) else { return Ok(()) };
+        if !self.0.is_dir() {
+            make_private_dir(&self.0)?;
+        }
+        let link = || match fs::hard_link(path, self.0.join(file.ino().to_string())) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            linked => ignore_missing(linked),
+        };
+        match link() {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.sweep().and_then(|()| link()),
+            linked => linked,
+        }
+    }
+
+    /// Tracks and removes a file, if it exists.
+    pub fn remove(&self, path: &Path) -> io::Result<()> {
+        let _names = crate::lock(&NAMES);
+        self.track(path)?;
+        ignore_missing(fs::remove_file(path))
+    }
+
+    /// Renames a file, and tracks the one that it replaces.
+    pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let _names = crate::lock(&NAMES);
+        self.track(to)?;
+        fs::rename(from, to)
+    }
+
+    /// Creates a temporary file, which is overwritten once it is closed.
+    pub fn create_file(&self, name: &str) -> io::Result<File> {
+        make_private_dir(&self.0)?;
+        File::options().read(true).write(true).create_new(true).mode(0o600).open(self.0.join(name))
+    }
+
+    /// Creates a temporary directory, whose files are overwritten once the returned lock is closed.
+    pub fn create_dir(&self, name: &str) -> io::Result<(PathBuf, File)> {
+        let path = self.0.join(name);
+        make_private_dir(&self.0)?;
+        make_private_dir(&path)?;
+        let lock = File::open(&path)?;
+        flock(&lock, FlockOperation::LockExclusive)?;
+        Ok((path, lock))
+    }
+
+    /// Sweeps if the disk is short of space for `bytes`, so that removed files make no write fail. A failure is left to
+    /// the periodic sweep to report.
+    pub fn make_room(&self, bytes: u64) {
+        let free = statvfs(&self.0).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        if free.is_ok_and(|free| free < bytes.saturating_add(RESERVE_BYTES)) {
+            let _ = self.sweep();
+        }
+    }
+
+    /// Sweeps on a thread that the process does not wait for when it exits. That thread holds `guard`.
+    pub async fn sweep_detached(self, guard: impl Send + 'static) -> io::Result<()> {
+        let (sender, outcome) = tokio::sync::oneshot::channel();
+        std::thread::Builder::new().name("shredder".into()).spawn(move || {
+            let _guard = guard;
+            let _ = sender.send(self.sweep());
+        })?;
+        outcome.await.map_err(io::Error::other)?
+    }
+
+    /// Overwrites and removes the unused files. One that fails does not hold up the others.
+    pub fn sweep(&self) -> io::Result<()> {
+        let Some(turn) = found(File::open(&self.0))? else { return Ok(()) };
+        flock(&turn, FlockOperation::LockExclusive)?;
+        entries(&self.0)?.iter().for_each(|path| drop(renumber(path)));
+        let mut unused = entries(&self.0)?;
+        unused.retain(|path| !matches!(open_unused(path), Ok(None)));
+        if unused.is_empty() {
+            return Ok(());
+        }
+        #[allow(clippy::disallowed_methods, reason = "the caller is not on a runtime thread")]
+        std::thread::sleep(SETTLE);
+        // Commit the file system's journal, by changing and syncing an inode. Otherwise a power cut could bring a
+        // removed name back, with zeros as its content.
+        make_private_dir(&self.0)?;
+        sync_dir(&self.0)?;
+        let mut outcome = Ok(());
+        for path in unused {
+            let is_dir = path.symlink_metadata().is_ok_and(|it| it.is_dir());
+            if let Err(error) = ignore_missing(if is_dir { shred_dir(&path) } else { shred(&path) }) {
+                let why = format!("cannot overwrite {}: {error}", path.display());
+                outcome = Err(io::Error::new(error.kind(), why));
+            }
+        }
+        outcome
+    }
+}
+
+fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+}
+
+/// Names a link after its inode again, which changes when the directory is copied to another disk. Otherwise the file
+/// could be tracked twice, and each link would keep the other in use.
+fn renumber(path: &Path) -> io::Result<()> {
+    let file = path.symlink_metadata()?;
+    let proper = path.with_file_name(file.ino().to_string());
+    if file.is_file() && file.nlink() > 1 && proper != path {
+        let _ = fs::hard_link(path, &proper);
+        if proper.symlink_metadata()?.ino() == file.ino() {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Opens a file that has no other name and is not open elsewhere, or a directory that is not locked.
+fn open_unused(path: &Path) -> io::Result<Option<File>> {
+    let seen = path.symlink_metadata()?;
+    if !seen.is_dir() && seen.nlink() > 1 {
+        return Ok(None);
+    }
+    // A sandbox that owns a temporary directory could have put a symlink or a pipe there.
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let file = File::options().read(true).write(!seen.is_dir()).custom_flags(flags).open(path)?;
+    let exclusive = match seen.is_dir() {
+        true => flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from),
+        false => try_lease(&file),
+    };
+    match exclusive {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+        exclusive => exclusive.map(|()| Some(file)),
+    }
+}
+
+/// Takes and returns a write lease, which the kernel grants only if nobody else has the file open or mapped.
+fn try_lease(file: &File) -> io::Result<()> {
+    // A concurrent `open` signals the lease's holder. SIGIO would end the process, whereas SIGURG is ignored.
+    for (command, argument) in
+        [(F_SETSIG, libc::SIGURG), (libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETLEASE, libc::F_UNLCK)]
+    {
+        #[allow(unsafe_code, reason = "no safe wrapper has leases")]
+        // SAFETY: the descriptor is open, and these commands take an integer.
+        let result = unsafe { libc::fcntl(file.as_raw_fd(), command, argument) };
+        if result < 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
+
+fn shred_dir(dir: &Path) -> io::Result<()> {
+    let Some(_lock) = open_unused(dir)? else { return Ok(()) };
+    entries(dir)?.iter().try_for_each(|path| shred(path))?;
+    if entries(dir)?.is_empty() { fs::remove_dir(dir) } else { Ok(()) }
+}
+
+fn shred(path: &Path) -> io::Result<()> {
+    let Some(file) = open_unused(path)? else { return Ok(()) };
+    match overwrite(&file) {
+        // Only copy-on-write storage needs space for the zeros. Retaining the file would keep it full for ever.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => fs::remove_file(path).and(Err(error)),
+        written => written.and_then(|()| fs::remove_file(path)),
+    }
+}
+
+fn overwrite(file: &File) -> io::Result<()> {
+    let zeros = vec![0; file.metadata()?.len().min(STEP_BYTES) as usize];
+    let (mut end, mut unsynced) = (0, 0);
+    loop {
+        let start = match seek(file, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return file.sync_data(),
+            start => start?,
+        };
+        end = seek(file, SeekFrom::Hole(start))?;
+        for offset in (start..end).step_by(STEP_BYTES as usize) {
+            let bytes = (end - offset).min(zeros.len() as u64);
+            file.write_all_at(&zeros[..bytes as usize], offset)?;
+            crate::background::spend_blocking(bytes);
+            unsynced += bytes;
+            if unsynced >= STEP_BYTES {
+                file.sync_data()?;
+                unsynced = 0;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Opens a handle that retains a file's blocks, and does not count as a reader.
+    fn pin(path: &Path) -> File {
+        File::options().read(true).custom_flags(libc::O_PATH).open(path).unwrap()
+    }
+
+    fn has_data(pin: &File) -> bool {
+        fs::read(format!("/proc/self/fd/{}", pin.as_raw_fd())).unwrap().contains(&b's')
+    }
+
+    #[test]
+    fn a_file_is_overwritten_only_after_its_last_link_and_reader_and_its_holes_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let [image, clone, own] = ["image", "clone", "shredder"].map(|name| dir.path().join(name));
+        fs::write(&image, "secret").unwrap();
+        File::options().write(true).open(&image).unwrap().write_all_at(b"secret", 2 * STEP_BYTES).unwrap();
+        fs::hard_link(&image, &clone).unwrap();
+        let (shredder, blocks) = (Shredder(own), pin(&image));
+        shredder.remove(&image).unwrap();
+        // A link from before the directory was copied.
+        fs::hard_link(&clone, shredder.0.join("0")).unwrap();
+        shredder.sweep().unwrap();
+        let reader = File::open(&clone).unwrap();
+        fs::remove_file(&clone).unwrap();
+        shredder.sweep().unwrap();
+        assert!(has_data(&blocks));
+        drop(reader);
+        shredder.sweep().unwrap();
+        assert!(!has_data(&blocks) && entries(&shredder.0).unwrap().is_empty());
+        assert!(blocks.metadata().unwrap().blocks() * 512 < STEP_BYTES);
+    }
+
+    #[test]
+    fn a_temporary_directory_is_overwritten_once_it_is_unlocked() {
+        let dir = tempfile::tempdir().unwrap();
+        let shredder = Shredder(dir.path().into());
+        let (path, lock) = shredder.create_dir("reader").unwrap();
+        fs::write(path.join("spool"), "secret").unwrap();
+        let blocks = pin(&path.join("spool"));
+        shredder.sweep().unwrap();
+        assert!(has_data(&blocks));
+        drop(lock);
+        shredder.sweep().unwrap();
+        assert!(!has_data(&blocks) && !path.exists());
+    }
+}

@@ -340,6 +340,8 @@ impl Entry {
     pub(crate) const ZERO: Self = Self(4);
     /// A damaged block whose checksum is unknown: its entry was damaged too, or a part of it was overwritten.
     pub(crate) const LOST: Self = Self(8 | Self::IS_DAMAGED);
+    /// A block that recovery found [lost](Self::LOST), and that has not been written since. A witness can replace it.
+    pub(crate) const LOST_AT_CRASH: Self = Self(20 | Self::IS_DAMAGED);
     /// Stands for the image's block when replicas are compared, because on another replica
     /// [`Self::UNWRITTEN`] may mean zeros. Never stored.
     pub(crate) const IMAGE: Self = Self(Self::IS_DATA);
@@ -360,6 +362,15 @@ impl Entry {
 
     pub(crate) fn is_unverified(self) -> bool {
         self.0 & (Self::IS_DATA | Self::IS_DAMAGED) == 0 && self.0 > Self::ZERO.0
+    }
+
+    pub(crate) fn is_lost(self) -> bool {
+        self.is_damaged() && !self.is_data()
+    }
+
+    /// Whether a witness's version may replace the block.
+    pub(crate) fn is_replaceable(self) -> bool {
+        self.is_unverified() || self == Self::LOST_AT_CRASH
     }
 
     /// Marks the entry as unverified. A damaged block stays damaged.

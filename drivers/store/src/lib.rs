@@ -47,7 +47,7 @@ pub use layout::{BLOCK_BYTES, Header, NO_WITNESSES, REGION_BYTES, Scrub, Witness
 pub use rebuild::Remains;
 pub use replica::{CHUNK_BYTES, Replica, Snapshot};
 pub use snapshots::{DurableSnapshot, SnapshotDirectory, SnapshotInfo, SnapshotSpec, UNKNOWN_DIGEST};
-pub use store::{Extent, REGION_SEGMENTS, Source, Store, contradicted};
+pub use store::{Extent, REGION_SEGMENTS, Source, Store, contradicted, lost_at_crash};
 
 /// Whether an operation failed because stored data does not match its checksum.
 pub fn is_damage(error: &io::Error) -> bool {

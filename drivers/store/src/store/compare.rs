@@ -36,7 +36,7 @@ pub struct Extent {
 fn chunk_digest(numbers: &[u64]) -> u64 {
     let mut entries = [Entry::UNWRITTEN; (CHUNK_BYTES / BLOCK_BYTES) as usize];
     for (entry, found) in entries.iter_mut().zip(numbers.iter().copied().map(Entry)) {
-        if found == Entry::LOST || found.is_unverified() {
+        if found.is_lost() || found.is_unverified() {
             return UNKNOWN_DIGEST;
         }
         if found.is_data() {
@@ -158,7 +158,7 @@ impl Store {
     }
 
     async fn segment_digest(&self, entries: &[Entry], blocks: Range<u64>) -> io::Result<u64> {
-        if entries.contains(&Entry::LOST) {
+        if entries.iter().any(|entry| entry.is_lost()) {
             return Err(damage("the checksum of a block is lost"));
         }
         let unwritten = entries.iter().position(|entry| entry.accepted() == Entry::UNWRITTEN);

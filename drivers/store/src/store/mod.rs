@@ -35,7 +35,7 @@ use tokio::sync::Mutex;
 
 pub use self::{
     compare::{Extent, REGION_SEGMENTS, Source},
-    unverified::contradicted,
+    unverified::{contradicted, lost_at_crash},
 };
 use self::{journal::Journal, regions::Region};
 use crate::{

@@ -66,11 +66,16 @@ impl Store {
         self.blocks(&(offset..offset.saturating_add(1)))
     }
 
-    /// The checksum that a block should have, for [`Self::expect`] on another replica. Fails if that is not known.
+    /// The checksum that a block should have, for [`Self::expect`] on another replica. A lost checksum is returned as a
+    /// value that no block matches, so the caller must consult the witnesses first.
     pub async fn checksum(&self, offset: u64) -> io::Result<u64> {
         let block = self.block_at(offset)?;
         let entry = self.region_of(block.start).await?.get(&block)[0];
-        if entry.is_data() { Ok(entry.intact().0) } else { Err(damage("the block has no checksum")) }
+        if entry.is_data() || entry.is_lost() {
+            Ok(entry.intact().0)
+        } else {
+            Err(damage("the block has no checksum"))
+        }
     }
 
     /// Whether this write gives a damaged block the contents that it should have.

@@ -29,6 +29,13 @@ pub fn contradicted(offset: u64, own: &mut [u64], witness: &[u64]) -> Vec<u64> {
     offsets
 }
 
+/// Returns the offsets of the blocks that recovery found damaged and without a checksum. Any version that a witness can read
+/// may replace them. `own` are the [`Store::entries`] from `offset` on.
+pub fn lost_at_crash(offset: u64, own: &[u64]) -> Vec<u64> {
+    let blocks = own.iter().zip((offset..).step_by(BLOCK));
+    blocks.filter(|(entry, _)| Entry(**entry) == Entry::LOST_AT_CRASH).map(|(_, offset)| offset).collect()
+}
+
 impl Store {
     pub async fn has_unverified(&self, bytes: Range<u64>) -> io::Result<bool> {
         for part in self.by_region(self.blocks(&bytes)?) {
@@ -39,7 +46,8 @@ impl Store {
         Ok(false)
     }
 
-    /// The offsets of the first regions from `offset` on that have unverified blocks. This recovers dirty regions.
+    /// The offsets of the first regions from `offset` on with unverified or [lost](lost_at_crash) blocks. This
+    /// recovers dirty regions.
     pub async fn unverified_regions(&self, offset: u64, count_max: usize) -> io::Result<Vec<u64>> {
         self.ensure_usable()?;
         let (header, mut found) = (self.header(), Vec::new());
@@ -49,7 +57,12 @@ impl Store {
             }
             let summary = self.summary(index);
             if (summary.is_dirty() || summary.has_damage())
-                && self.region(index).await?.has_unverified(&self.blocks_of(index))
+                && self
+                    .region(index)
+                    .await?
+                    .get(&self.blocks_of(index))
+                    .into_iter()
+                    .any(Entry::is_replaceable)
             {
                 found.push(index * header.region_bytes);
             }
@@ -72,8 +85,8 @@ impl Store {
         Ok(entries)
     }
 
-    /// Overwrites one block durably, but only if it is still unverified, so that it cannot undo a newer
-    /// write.
+    /// Overwrites one block durably, but only if it is still unverified or [lost](lost_at_crash), so that it
+    /// cannot undo a newer write.
     pub async fn replace(&self, offset: u64, data: Buffer) -> io::Result<()> {
         if data.len() != BLOCK || !offset.is_multiple_of(BLOCK_BYTES) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "only a whole block can be replaced"));
@@ -81,7 +94,7 @@ impl Store {
         let block = self.blocks(&(offset..offset.saturating_add(BLOCK_BYTES)))?;
         // Hold the lock through the flush, so that nothing reads a version that a power cut could undo.
         let _lock = self.block_locks.lock(block.clone(), Mode::Exclusive).await;
-        if !self.region_of(block.start).await?.has_unverified(&block) {
+        if !self.region_of(block.start).await?.get(&block)[0].is_replaceable() {
             return Ok(());
         }
         self.write_blocks(block, data, &[]).await?;

@@ -72,6 +72,12 @@ impl Store {
             *entry = if self.had_witnesses { entry.accepted() } else { entry.unverified() };
             has_settled |= self.had_witnesses && stored.is_unverified();
         }
+        if !self.had_witnesses {
+            entries
+                .iter_mut()
+                .filter(|entry| entry.is_lost())
+                .for_each(|entry| *entry = Entry::LOST_AT_CRASH);
+        }
         if !has_settled {
             return Ok(());
         }

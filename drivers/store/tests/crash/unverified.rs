@@ -5,7 +5,7 @@ use std::{
     rc::Rc,
 };
 
-use scp_store::{Buffer, NO_WITNESSES, Store, WitnessRecord, contradicted};
+use scp_store::{Buffer, NO_WITNESSES, Store, WitnessRecord, contradicted, lost_at_crash};
 
 use crate::{
     BLOCK, ENCRYPTED, IMAGE, SMALL, Shape,
@@ -265,5 +265,25 @@ fn a_block_is_not_read_if_its_acceptance_cannot_be_stored() {
                 futures::future::join(store.accept(0..BLOCK), store.read(0, BLOCK as usize)).await;
             assert!(accepted.is_err() && read.is_err(), "seed {seed}");
         }
+    });
+}
+
+#[test]
+fn a_block_that_recovery_cannot_read_is_replaceable_until_a_part_of_it_is_written() {
+    run(async {
+        let shape = Shape { size: BLOCKS * BLOCK, region: 1024 * BLOCK, image: 0, ..SMALL };
+        let (disk, witness) = after_first_cut(shape).await;
+        let sectors = [9, 10].map(|block| witness.header().data_offset(block * BLOCK) / SECTOR as u64);
+        disk.unreadable.borrow_mut().extend(sectors);
+        let store = shape.open(disk.clone()).await.unwrap();
+        store.record_witnesses(RECORD).await.unwrap();
+        store.accept(0..BLOCKS * BLOCK).await.unwrap();
+        store.write(10 * BLOCK, filled(2, 512)).await.unwrap();
+        let store = shape.open(disk.after_power_cut(0)).await.unwrap();
+        assert_eq!(lost_at_crash(0, &store.entries(0, BLOCKS as usize).await.unwrap()), [9 * BLOCK]);
+        for block in [9, 10] {
+            store.replace(block * BLOCK, filled(1, BLOCK)).await.unwrap();
+        }
+        assert_eq!(store.damage(0, 2).await.unwrap(), [10 * BLOCK]);
     });
 }

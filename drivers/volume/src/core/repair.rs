@@ -4,7 +4,7 @@
 //! - A damaged block of a replica in sync is overwritten with that of another one.
 //! - A resync that meets damage at all its sources copies the range block by block. For the damaged block it passes on only the
 //!   checksum: the target keeps its own block if that matches, and otherwise records it as damaged too. If even the checksum is
-//!   lost, the target stays stale and unchanged.
+//!   lost, nothing matches. A witness's version has replaced such a block before the comparison, if it is known to be current.
 
 use scp_model::NodeId;
 

@@ -122,7 +122,25 @@ impl Settlement {
                 );
             }
         }
+        for offset in scp_store::lost_at_crash(range.from, &own) {
+            self.restore(offset).await?;
+        }
         self.replica.call(Kind::Accept, range.from, range.bytes(), Bytes::new()).await.map(drop)
+    }
+
+    /// Replaces a lost block with a witness's verified version, or else with an unverified one.
+    async fn restore(&self, offset: u64) -> Result<(), Failure> {
+        for accepts in [false, true] {
+            for witness in &self.witnesses {
+                if accepts {
+                    offered(witness.call(Kind::Accept, offset, BLOCK_BYTES, Bytes::new()).await)?;
+                }
+                if self.replace(witness, offset).await?.is_some() {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Replaces a block with the witness's version. Returns the offset, unless the witness cannot read the

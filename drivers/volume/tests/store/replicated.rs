@@ -284,18 +284,24 @@ async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_o
     let other = mirror.nodes[1].config.me;
     let mut replica = None;
     mirror.order_head(|head| replica = head.replicas.remove(&other)).await;
-    // The second replica misses these writes. All three blocks are in one unit of a resync.
+    // The second replica misses these writes. All four blocks are in one unit of a resync.
     assert!(mirror.guest(&["write -P 2 4k 8k"]));
     mirror.flip(0, 0);
     mirror.flip(0, 4096);
+    // A write to a part of a damaged block leaves it without a checksum.
+    mirror.flip(0, 14_000);
+    assert!(mirror.guest(&["write -P 3 12k 512"]));
     let replica = HeadReplica { is_in_sync: false, ..replica.expect("it had one") };
     mirror.order_head(|head| head.replicas.extend([(other, replica)])).await;
     eventually(async || mirror.sync().await.level.contains(&other)).await;
     mirror.set_in_sync(1, true).await;
     assert!(mirror.guest(&["read -P 1 0 4k", "read -P 2 8k 4k"]) && !mirror.guest(&["read 4k 4k"]));
-    assert_eq!(mirror.check(1).await, [2, 1]);
+    assert!(!mirror.guest(&["read 12k 4k"]));
+    assert_eq!(mirror.check(1).await, [3, 2]);
     mirror.repair().await;
-    eventually(async || mirror.file(0).await.storage.damaged_blocks == 1).await;
+    eventually(async || mirror.file(0).await.storage.damaged_blocks == 2).await;
+    let zeroed = mirror.nodes[0].driver.zero_damaged_blocks(VOLUME).await;
+    assert_eq!(zeroed.expect("both replicas are in sync"), [4096, 12_288]);
 }
 
 #[tokio::test]

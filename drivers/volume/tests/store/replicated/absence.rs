@@ -1,6 +1,6 @@
 //! A replica stays away after a power cut for longer than the head that knows it as a witness.
 
-use std::fs;
+use std::{fs, os::unix::fs::FileExt};
 
 use scp_drivers::{Driver, process};
 use scp_model::{
@@ -65,4 +65,23 @@ async fn a_replica_that_returns_after_a_second_crash_corrects_damage_and_undoes_
         .await
         .expect("the head and its replica end");
     mirror.reopen_and_resync(Contents::MayDiffer).await;
+}
+
+#[tokio::test]
+async fn a_block_that_is_lost_at_a_power_cut_is_restored_from_the_stale_replica() {
+    /// The entry that recovery computes for an unreadable sector.
+    const LOST: u64 = 9;
+    const OUTDATED_CHECKSUM: u64 = 0xf2;
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    mirror.write_and_cut_power().await;
+    // The witness has the first block verified, and the second one unverified.
+    for (node, block, entry) in [(0, 0, LOST), (0, 1, LOST), (1, 1, OUTDATED_CHECKSUM)] {
+        let file = fs::File::options().read(true).write(true).open(mirror.path(node)).expect("a replica");
+        let at = Header::read(&file).expect("a header").entries_offset(0) + block * 8;
+        file.write_all_at(&entry.to_le_bytes(), at).and_then(|()| file.sync_data()).expect("it is written");
+    }
+    assert_eq!(mirror.open_after_crash(&[0]).await, 1);
+    assert!(!mirror.guest(&["read 0 4k"]));
+    mirror.order_replica(1, StorageOrder::default()).await;
+    mirror.reads_after_resync(1, &["read -P 1 0 1M"]).await;
 }

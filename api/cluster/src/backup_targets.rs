@@ -34,6 +34,8 @@ pub struct TargetFindings {
     /// The target's identity; `None` if the location has not been initialised as a target yet.
     pub identity: Option<String>,
     pub protection: TargetProtection,
+    /// The rotation of its repositories' passwords.
+    pub rotation: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

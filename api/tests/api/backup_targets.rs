@@ -36,7 +36,7 @@ pub fn findings(
     };
     let is_known = cluster.snapshot().backups.targets.values().any(|it| it.access.identity == url);
     let identity = (is_known || test.step == TargetTestStep::Prepare).then_some(url);
-    Some(Ok(TargetFindings { location: test.location.clone(), identity, protection }))
+    Some(Ok(TargetFindings { location: test.location.clone(), identity, protection, rotation: 0 }))
 }
 
 async fn city() -> FakeCity {

@@ -30,9 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const QUICK_CHECKS: u32 = 10;
 const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
                              are lost, encrypted data cannot be read without it.";
-const OLD_CODE_STILL_OPENS: &str = "The keys of existing projects have not changed. The old code still opens them from older backups, \
-                                    and from the Raft log and daily backups on each system disk. It also opens all backups in a target, \
-                                    even future ones: if it was disclosed, change the logins of the targets.";
+const OLD_CODE_STILL_OPENS: &str = "No key has changed, so the old code still opens existing projects, also their later data. Once \
+                                    all servers run release 0.4, repeat: scpctl encryption replace-code";
 
 /// Encryption at rest, and the recovery code
 ///
@@ -48,7 +47,7 @@ pub enum Command {
     Enable,
     /// Check that a recovery code is the city's; the code does not leave this machine
     CheckCode(Code),
-    /// Replace a recovery code that is lost or disclosed; the old one still opens older backups, also those on the servers
+    /// Replace a recovery code that is lost or disclosed; new data gets new keys, and backups need a new target
     ReplaceCode {
         /// Do not ask
         #[arg(long, short)]
@@ -58,7 +57,7 @@ pub enum Command {
     Unlock(Code),
     /// After a theft: remove the server, and replace the CA, the signing key and the city's secret
     ReplaceKeys(super::theft::ReplaceKeys),
-    /// What a stolen system disk discloses, and what people must change
+    /// What a stolen system disk or a replaced code discloses, and what people must change
     Exposure,
 }
 
@@ -173,6 +172,28 @@ async fn enable(app: &App) -> Result<()> {
     set_code(app, current.pending_recovery_key).await
 }
 
+/// Prints what a replaced code still opens, and which backups have stopped.
+async fn report_old_keys(app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let can_rotate = client.status().await?.level >= scp_model::Level::FOURTH.0;
+    let steps = if can_rotate { client.exposure().await?.steps } else { Vec::new() };
+    if !steps.iter().any(|it| it.code == "old_key_secrets") {
+        app.out.talk(OLD_CODE_STILL_OPENS);
+        return Ok(());
+    }
+    app.out.talk(
+        "New objects and secrets get new keys. With an earlier copy of the state, the old code still opens:",
+    );
+    for step in steps.iter().filter(|it| it.code.starts_with("old_key_")) {
+        app.out.talk(format!("- {}\n  {}", step.what, step.remedy));
+    }
+    for hold in client.list_backup_targets().await?.items.into_iter().filter_map(|it| it.hold) {
+        app.out.talk(format!("warning: {hold}"));
+    }
+    app.out.talk("Keep the old code too, until a backup has succeeded.");
+    Ok(())
+}
+
 async fn check_code(app: &App, code: &RecoveryCode) -> Result<()> {
     let (current, key) = (app.client().await?.get_encryption().await?, key_text(code.public_key()));
     if current.recovery_key.as_ref() != Some(&key) {
@@ -199,10 +220,11 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             if !current.enabled {
                 return enable(app).await;
             }
-            terminal::confirm("Replace the city's recovery code with a new one?", *yes)?;
+            terminal::confirm("Replace the recovery code, and stop the backups to existing targets?", *yes)?;
             set_code(app, current.pending_recovery_key.or(current.recovery_key)).await?;
-            app.out.talk(OLD_CODE_STILL_OPENS);
-            Ok(())
+            report_old_keys(app).await.map_err(|error| {
+                error.remedy("the new code is in force; see what remains to do: scpctl encryption exposure")
+            })
         }
         Command::Unlock(code) => {
             let local = app.local()?;

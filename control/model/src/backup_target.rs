@@ -35,6 +35,9 @@ pub struct BackupTarget {
     /// The Raft index at which a project that the target excludes was last deleted. The audit log may name
     /// that project up to this index, so the target must not get those entries.
     pub audit_withheld_through: u64,
+    /// The Raft index of a rotation after which the city's state is due once, even under an old key, so that
+    /// the new recovery code opens this target.
+    pub state_due_from: u64,
     pub locks: TargetLocks,
     /// Each node's ability to reach the target. A node without an entry has not tried yet.
     pub reach: BTreeMap<NodeId, TargetReach>,
@@ -56,6 +59,8 @@ pub struct TargetAccess {
     /// Distinguishes the target from an empty mount point, and from another target at the same URL.
     pub identity: String,
     pub protection: TargetProtection,
+    /// The [rotation](crate::keys) of its repositories' passwords. restic cannot change a repository's master key.
+    pub rotation: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +85,8 @@ pub struct TargetSettings {
     pub retention: BackupRetention,
     /// While paused, the city reads the target but writes nothing to it.
     pub is_paused: bool,
+    /// Backups continue although a replaced recovery code opens them. Each rotation resets this.
+    pub accepts_old_key: bool,
 }
 
 impl Default for TargetSettings {
@@ -91,6 +98,7 @@ impl Default for TargetSettings {
             at_minute: 120,
             retention: BackupRetention { days: 30, weeks: 0, months: 0 },
             is_paused: false,
+            accepts_old_key: false,
         }
     }
 }

@@ -7,13 +7,16 @@
 //! ```
 //! Each *dealing* makes a new secret and splits it into shares. A project key is wrapped once, with the secret of that time, and
 //! is never rewritten: later dealings carry that secret along.
+//!
+//! A dealing for a new recovery code is a *rotation*, and is named by its generation; 0 names the time before the first one. Keys
+//! that are derived after it also depend on its secret, which no earlier code opens.
 //! See [decision 52](../../../docs/decisions/0052-the-city-secret-is-dealt-in-shares.md).
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, NodeId, ProjectId, PublicKey, ResourceId};
+use crate::{Digest, NodeId, ProjectId, PublicKey, ResourceId, Timestamp};
 
 /// Maximum number of servers that hold a share of the city's secret. More would not improve availability, and
 /// each share is on a disk that a thief could use.
@@ -68,7 +71,7 @@ pub struct Dealing {
     pub recovery_key: PublicKey,
     /// The secret, encrypted for `recovery_key`.
     pub sealed: Wrapped,
-    /// Earlier secrets that still wrap some project keys, by generation. Each is wrapped with the current
+    /// Earlier secrets that project keys or rotations need, by generation. Each is wrapped with the current
     /// secret.
     pub former: BTreeMap<u64, Wrapped>,
 }
@@ -81,12 +84,36 @@ pub struct CityKeys {
     pub dealing: Option<Dealing>,
     /// Keys of the projects that have, or had, encrypted data.
     pub projects: BTreeMap<ProjectId, ProjectKey>,
+    /// The time of each rotation.
+    pub rotations: BTreeMap<u64, Timestamp>,
+    /// The objects that keep an old key, each with the rotation of that key. An entry never changes, and outlives
+    /// its object, whose files may still be read.
+    pub pinned: BTreeMap<ResourceId, u64>,
 }
 
 impl CityKeys {
     /// Whether encryption at rest is available. It requires a dealing, and therefore a recovery code.
     pub fn is_enabled(&self) -> bool {
         self.dealing.is_some()
+    }
+
+    /// The rotation whose keys new objects get.
+    pub fn rotation(&self) -> u64 {
+        self.rotations.keys().next_back().copied().unwrap_or(0)
+    }
+
+    /// All rotations, from the newest down to 0.
+    pub fn all_rotations(&self) -> Vec<u64> {
+        self.rotations.keys().rev().copied().chain([0]).collect()
+    }
+
+    pub fn rotation_of(&self, object: ResourceId) -> u64 {
+        self.pinned.get(&object).copied().unwrap_or_else(|| self.rotation())
+    }
+
+    /// The generations whose secrets the next dealing must carry.
+    pub fn needed_secrets(&self) -> impl Iterator<Item = u64> {
+        self.projects.values().map(|key| key.generation).chain(self.rotations.keys().copied())
     }
 
     /// Why `next` cannot replace the current dealing, if it cannot. In particular, it must retain every
@@ -98,9 +125,14 @@ impl CityKeys {
         if Some(next.recovery_key) != self.recovery_key {
             return Some("the city has another recovery code");
         }
-        let drops_a_secret = self.projects.values().any(|key| !next.former.contains_key(&key.generation));
+        let drops_a_secret = self.needed_secrets().any(|generation| !next.former.contains_key(&generation));
         drops_a_secret.then_some("it lacks a secret that a project key needs")
     }
+}
+
+/// The id under which the folder of backup schedules is [pinned](CityKeys::pinned). All its schedules share one key.
+pub fn folder_id(repository: Digest) -> ResourceId {
+    ResourceId::from_u128(u128::from_be_bytes(*repository.0.first_chunk().expect("a digest has 32 bytes")))
 }
 
 /// The number of shares needed to reconstruct the secret: the size of a Raft quorum in a city with this many

@@ -199,6 +199,29 @@ impl State {
         }
     }
 
+    /// Why a target gets no data since a rotation. Its restores, checks and deletions continue.
+    pub fn old_key_hold(&self, target: &Name) -> Option<Message> {
+        let known = self.backups.targets.get(target)?;
+        (known.access.rotation < self.keys.rotation() && !known.settings.accepts_old_key)
+            .then(|| message::target_has_old_key(target))
+    }
+
+    /// Why a backup run cannot take place in a target.
+    pub fn run_hold(&self, target: &Name, now: Timestamp) -> Option<Message> {
+        let city = RepositoryKey { target: target.clone(), project: None };
+        self.sending_hold(&city, now).or_else(|| self.old_key_hold(target))
+    }
+
+    /// Why nothing is sent to a repository.
+    pub fn sending_hold(&self, key: &RepositoryKey, now: Timestamp) -> Option<Message> {
+        self.backup_hold(&key.target).or_else(|| self.bars_from_target(key, now)).or_else(|| {
+            let hold = self.old_key_hold(&key.target)?;
+            let due_from = self.backups.targets.get(&key.target)?.state_due_from;
+            let city = self.backups.repositories.get(key).and_then(|it| it.objects.get(&Subject::City));
+            (key.project.is_some() || city.map_or(0, |it| it.saved_index) >= due_from).then_some(hold)
+        })
+    }
+
     /// Why nothing is deleted from a target now.
     pub fn deletion_hold(&self, target: &Name) -> Option<Message> {
         self.backup_hold(target).or_else(|| self.restore_hold(target))

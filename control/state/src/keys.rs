@@ -8,7 +8,7 @@ use scp_model::{
     resource::{Resource, Spec},
 };
 
-use crate::State;
+use crate::{State, vaults::fetched_id};
 
 fn is_encrypted(resource: &Resource) -> bool {
     match &resource.spec {
@@ -40,6 +40,26 @@ impl State {
         let with_tpm = self.compute.vms.values().filter(|vm| vm.control.stores.tpm.is_encrypted);
         let projects = projects.chain(with_tpm.map(|vm| vm.spec.project));
         projects.filter(|project| !self.keys.projects.contains_key(project)).collect()
+    }
+
+    /// Every id from which a key in use may be derived. **A rotation makes the data of a missing id unreadable.**
+    /// Unencrypted volumes and databases are omitted, so that their conversion gets a new key.
+    pub(crate) fn objects_with_derived_keys(&self) -> Vec<ResourceId> {
+        let mut ids: Vec<ResourceId> = self.compute.vms.keys().map(|vm| ResourceId(vm.0)).collect();
+        ids.extend(self.operations.all().flat_map(|it| it.fetched.iter().copied()));
+        for kind in [Kind::Volume, Kind::Database, Kind::App, Kind::IscsiExport] {
+            for resource in self.resources_and_trash_of(kind) {
+                if is_encrypted(resource) || matches!(kind, Kind::App | Kind::IscsiExport) {
+                    ids.push(resource.id);
+                }
+                ids.extend(resource.trashed.iter().flat_map(|it| &it.vm).map(|vm| ResourceId(vm.id.0)));
+                if let Spec::Database(database) = &resource.spec {
+                    ids.extend(database.from.as_ref().map(|it| it.of));
+                    ids.push(fetched_id(resource.id));
+                }
+            }
+        }
+        ids
     }
 
     /// Whether too few members would hold a share of the city's secret without this node.

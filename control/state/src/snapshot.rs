@@ -205,6 +205,8 @@ fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
         .map(RowOf::RecoveryKey)
         .chain(keys.dealing.iter().map(RowOf::Dealing))
         .chain(projects)
+        .chain(keys.rotations.iter().map(|(rotation, at)| RowOf::Rotation(*rotation, *at)))
+        .chain(keys.pinned.iter().map(|(id, rotation)| RowOf::PinnedKey(*id, *rotation)))
 }
 
 fn eviction_row(eviction: &Eviction) -> RowOf<'_> {
@@ -398,6 +400,8 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::RecoveryKey(key) => Arc::make_mut(&mut state.keys).recovery_key.replace(key).is_none(),
         Row::Dealing(dealing) => Arc::make_mut(&mut state.keys).dealing.replace(*dealing).is_none(),
         Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),
+        Row::Rotation(it, at) => Arc::make_mut(&mut state.keys).rotations.insert(it, at).is_none(),
+        Row::PinnedKey(id, it) => Arc::make_mut(&mut state.keys).pinned.insert(id, it).is_none(),
         Row::Request(request, answer) => state.requests.remember(request, answer),
         Row::Event(event) => append(&mut state.events, event),
         Row::End { .. } => return Err(inconsistent("its end is not at its end")),

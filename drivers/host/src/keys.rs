@@ -1,7 +1,7 @@
 //! The unwrapped project keys of a node, which exist only in `scpd`'s memory, and the keys that are derived from them.
 //!
-//! The key of a volume or database is a function of its project's key and its id, so it is stored nowhere and cannot be lost by
-//! itself. **The derivation is a stored format**: a change makes all encrypted data unreadable.
+//! The key of a volume or database is a function of its project's key, its [rotation](scp_model::keys)'s secret and its id, so it is
+//! stored nowhere and cannot be lost by itself. **The derivation is a stored format**: a change makes all encrypted data unreadable.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -14,7 +14,7 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use scp_model::{
     Digest, ProjectId,
     hardware::FirmwareStore,
-    keys::{KeyName, Wrapped},
+    keys::{CityKeys, KeyName, Wrapped},
 };
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -72,10 +72,35 @@ pub enum DatabaseSecret {
     Backups,
 }
 
+type AppliedKeys = Box<dyn Fn() -> Arc<CityKeys> + Send + Sync>;
+
+#[derive(Default)]
+struct Contents {
+    projects: BTreeMap<ProjectId, ProjectKeyBytes>,
+    /// The secret of each rotation.
+    secrets: BTreeMap<u64, ProjectKeyBytes>,
+    /// The keys that the two maps were unwrapped from.
+    source: Arc<CityKeys>,
+    applied: Option<AppliedKeys>,
+}
+
+impl Contents {
+    /// The newest rotations that this node knows. The applied state is behind only during a replay of the log.
+    fn keys(&self) -> Arc<CityKeys> {
+        let applied = self.applied.as_ref().map(|read| read());
+        applied.filter(|it| it.rotation() > self.source.rotation()).unwrap_or_else(|| self.source.clone())
+    }
+
+    fn is_complete_for(&self, project: ProjectId) -> bool {
+        self.projects.contains_key(&project)
+            && self.keys().rotations.keys().all(|it| self.secrets.contains_key(it))
+    }
+}
+
 /// The project keys of this node. Clones share them. A new one is empty.
 #[derive(Clone, Default)]
 pub struct Keyring {
-    projects: Arc<watch::Sender<BTreeMap<ProjectId, ProjectKeyBytes>>>,
+    contents: Arc<watch::Sender<Contents>>,
     /// In tests, the key used for every project.
     test_key: Option<[u8; 32]>,
 }
@@ -92,15 +117,36 @@ impl Keyring {
         Self { test_key: Some([7; 32]), ..Self::default() }
     }
 
-    /// Replaces all keys.
+    /// Replaces all keys with those of a city without rotations.
     pub fn replace(&self, projects: BTreeMap<ProjectId, ProjectKeyBytes>) {
-        self.projects.send_replace(projects);
+        self.fill(Arc::default(), projects, BTreeMap::new());
     }
 
-    /// Waits until the project's key is available.
+    /// Replaces all keys with the project keys and rotations' secrets that were unwrapped from `source`.
+    pub fn fill(
+        &self,
+        source: Arc<CityKeys>,
+        projects: BTreeMap<ProjectId, ProjectKeyBytes>,
+        secrets: BTreeMap<u64, ProjectKeyBytes>,
+    ) {
+        self.contents.send_modify(|it| (it.source, it.projects, it.secrets) = (source, projects, secrets));
+    }
+
+    /// Makes each derivation consult the node's applied state. The keyring is filled a little after a rotation
+    /// is applied, and would meanwhile give a new object an old key, which nobody derives again.
+    pub fn follow(&self, applied: impl Fn() -> Arc<CityKeys> + Send + Sync + 'static) {
+        let applied: AppliedKeys = Box::new(applied);
+        self.contents.send_modify(|it| it.applied = Some(applied));
+    }
+
+    fn keys(&self) -> Arc<CityKeys> {
+        self.contents.borrow().keys()
+    }
+
+    /// Waits until all keys of the project are available.
     pub async fn wait_for(&self, project: ProjectId) {
-        let mut projects = self.projects.subscribe();
-        let _ = projects.wait_for(|keys| self.test_key.is_some() || keys.contains_key(&project)).await;
+        let mut contents = self.contents.subscribe();
+        let _ = contents.wait_for(|it| self.test_key.is_some() || it.is_complete_for(project)).await;
     }
 
     /// The key of a volume's replicas.
@@ -127,9 +173,9 @@ impl Keyring {
         Ok(Digest(*self.derive(name, label, &salt.0)?.first_chunk().expect("SHA-512 has 64 bytes")))
     }
 
-    /// The key of a volume's or a database's backups in a partner city.
+    /// The key of a volume's or a database's backups in a partner city, which release 0.3 made before any rotation.
     pub fn vault_key(&self, name: KeyName) -> Result<Digest, Locked> {
-        Ok(Digest(*self.derive(name, "vault", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
+        Ok(Digest(*self.derive_in(0, name, "vault", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
     }
 
     /// The key of an application's queued mail.
@@ -137,10 +183,10 @@ impl Keyring {
         Ok(Digest(*self.derive(name, "mail", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
     }
 
-    /// The password (64 hex digits) of a project's restic repository on every backup target, or of the city's
-    /// repository if `project` is `None`.
-    pub fn repository_password(&self, project: Option<ProjectId>) -> Result<String, Locked> {
-        let key = self.derive(scp_model::secret::key_of(project), "backup repository", &[])?;
+    /// The password (64 hex digits) of a project's restic repository on the backup targets of a rotation, or of
+    /// the city's repository if `project` is `None`.
+    pub fn repository_password(&self, project: Option<ProjectId>, rotation: u64) -> Result<String, Locked> {
+        let key = self.derive_in(rotation, scp_model::secret::key_of(project), "backup repository", &[])?;
         Ok(Digest(*key.first_chunk().expect("SHA-512 has 64 bytes")).to_string())
     }
 
@@ -173,9 +219,10 @@ impl Keyring {
         }))
     }
 
-    /// Encrypts a secret of a resource for the state: a random nonce, then ChaCha20-Poly1305.
+    /// Encrypts a secret of a resource for the state, with the newest key: a random nonce, then ChaCha20-Poly1305.
     pub fn wrap(&self, name: KeyName, secret: &[u8]) -> Result<Wrapped, Locked> {
-        let (cipher, mut nonce, mut bytes) = (self.wrapping_key(name)?, [0; NONCE_LEN], secret.to_vec());
+        let cipher = self.wrapping_key(self.keys().rotation(), name)?;
+        let (mut nonce, mut bytes) = ([0; NONCE_LEN], secret.to_vec());
         SystemRandom::new().fill(&mut nonce).expect("the kernel has randomness after it has booted");
         let tag =
             cipher.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes);
@@ -185,21 +232,48 @@ impl Keyring {
 
     /// Returns `None` if the data was wrapped with another key, or for another resource.
     pub fn open(&self, name: KeyName, wrapped: &Wrapped) -> Result<Option<Vec<u8>>, Locked> {
-        let cipher = self.wrapping_key(name)?;
-        let Some((nonce, rest)) = wrapped.0.split_first_chunk::<NONCE_LEN>() else { return Ok(None) };
-        let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(rest.to_vec()));
-        Ok(cipher.open_in_place(nonce, Aad::empty(), bytes.as_mut_slice()).ok().map(|secret| secret.to_vec()))
+        let open = |cipher: LessSafeKey| {
+            let (nonce, rest) = wrapped.0.split_first_chunk::<NONCE_LEN>()?;
+            let (nonce, mut bytes) = (Nonce::assume_unique_for_key(*nonce), Zeroizing::new(rest.to_vec()));
+            cipher.open_in_place(nonce, Aad::empty(), bytes.as_mut_slice()).ok().map(|secret| secret.to_vec())
+        };
+        let mut failure = Ok(None);
+        for rotation in self.keys().all_rotations() {
+            match self.wrapping_key(rotation, name).map(open) {
+                Ok(Some(secret)) => return Ok(Some(secret)),
+                Ok(None) => {}
+                Err(Locked) => failure = Err(Locked),
+            }
+        }
+        failure
     }
 
-    fn wrapping_key(&self, name: KeyName) -> Result<LessSafeKey, Locked> {
-        let key = UnboundKey::new(&CHACHA20_POLY1305, &self.derive(name, "wrapping", &[])?[..32]);
+    fn wrapping_key(&self, rotation: u64, name: KeyName) -> Result<LessSafeKey, Locked> {
+        let key =
+            UnboundKey::new(&CHACHA20_POLY1305, &self.derive_in(rotation, name, "wrapping", &[])?[..32]);
         Ok(LessSafeKey::new(key.expect("the key has 32 bytes")))
     }
 
+    /// Derives a key that never changes. The state's `objects_with_derived_keys` must list its object.
     fn derive(&self, name: KeyName, label: &str, salt: &[u8]) -> Result<Zeroizing<[u8; 64]>, Locked> {
-        let projects = self.projects.borrow();
-        let key = projects.get(&name.project).map(|key| &**key).or(self.test_key.as_ref()).ok_or(Locked)?;
-        Ok(prf(key, &[label.as_bytes(), &[0], name.resource.0.as_bytes(), salt]))
+        self.derive_in(self.keys().rotation_of(name.resource), name, label, salt)
+    }
+
+    fn derive_in(
+        &self,
+        rotation: u64,
+        name: KeyName,
+        label: &str,
+        salt: &[u8],
+    ) -> Result<Zeroizing<[u8; 64]>, Locked> {
+        let contents = self.contents.borrow();
+        let key = contents.projects.get(&name.project).map(|key| &**key);
+        let mut key = Zeroizing::new(Vec::from(&key.or(self.test_key.as_ref()).ok_or(Locked)?[..]));
+        if rotation > 0 {
+            let secret = contents.secrets.get(&rotation).ok_or(Locked)?;
+            key = Zeroizing::new([&key[..], &secret[..]].concat());
+        }
+        Ok(prf(&key, &[label.as_bytes(), &[0], name.resource.0.as_bytes(), salt]))
     }
 }
 
@@ -229,7 +303,7 @@ mod tests {
         assert_eq!(secret(DatabaseSecret::Password), 0x240a_f5a1_1e19_7fb0);
         assert_eq!(secret(DatabaseSecret::Backups), 0xb538_a944_756a_ca77);
         assert_eq!(
-            keyring.repository_password(None).unwrap(),
+            keyring.repository_password(None, 0).unwrap(),
             "e33f7955984d93178c2bca9bd4b807d95b57e6abdbcfe045305ece1ea55132a8"
         );
     }
@@ -251,6 +325,27 @@ mod tests {
             assert_eq!(keyring.open(other, &wrapped), Ok(None));
             assert_eq!(Keyring::default().open(NAME, &wrapped), Err(Locked));
         }
+    }
+
+    /// The expected bytes are from Python's `hmac`.
+    #[test]
+    fn only_the_secret_of_a_rotation_gives_later_keys() {
+        let (thief, node) = (Keyring::for_tests(), Keyring::for_tests());
+        let (new, early) =
+            (KeyName { resource: ResourceId::from_u128(3), ..NAME }, node.wrap(NAME, b"a").unwrap());
+        let (rotations, pinned) = ([(2, scp_model::Timestamp(1))].into(), [(NAME.resource, 0)].into());
+        let keys = Arc::new(CityKeys { rotations, pinned, ..CityKeys::default() });
+        let applied = keys.clone();
+        node.follow(move || applied.clone());
+        assert_eq!((node.volume_key(new), node.wrap(NAME, b"b")), (Err(Locked), Err(Locked)));
+        assert_eq!(node.open(NAME, &early), Ok(Some(b"a".to_vec())));
+
+        node.fill(keys, BTreeMap::new(), [(2, Zeroizing::new([8; 32]))].into());
+        assert_eq!(node.volume_key(NAME), thief.volume_key(NAME));
+        assert_eq!(node.volume_key(new).unwrap().bytes()[..6], [229, 140, 197, 145, 24, 118]);
+        assert_ne!(node.repository_password(None, 2).unwrap(), thief.repository_password(None, 0).unwrap());
+        let late = node.wrap(NAME, b"b").unwrap();
+        assert_eq!((node.open(NAME, &late), thief.open(NAME, &late)), (Ok(Some(b"b".to_vec())), Ok(None)));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
@@ -142,7 +142,7 @@ impl Custody {
     pub fn unlock_with_code(&self, keys: &CityKeys, seed: &[u8; 32]) -> Result<(), Error> {
         let dealing = keys.dealing.as_ref().ok_or(Error::WrongCode)?;
         self.adopt(dealing, Secret::unseal(&dealing.sealed, seed).ok_or(Error::WrongCode)?)?;
-        self.fill_keyring(keys);
+        self.fill_keyring(&Arc::new(keys.clone()));
         Ok(())
     }
 
@@ -186,13 +186,20 @@ impl Custody {
         Ok(Secret::combine(&shares))
     }
 
-    fn fill_keyring(&self, keys: &CityKeys) {
+    fn fill_keyring(&self, keys: &Arc<CityKeys>) {
         let secrets = self.secrets();
+        // A state that is older than the secrets may lack a rotation.
+        if keys.dealing.as_ref().map(|it| &it.generation) < secrets.by_generation.keys().next_back() {
+            return;
+        }
         let opened = keys.projects.iter().filter_map(|(project, key)| {
             let secret = secrets.by_generation.get(&key.generation)?;
             Some((*project, Zeroizing::new(secret.open(&key.wrapped.0, &purpose_of_project(*project))?.0)))
         });
-        self.keyring.replace(opened.collect());
+        let rotations = keys.rotations.keys();
+        let rotations =
+            rotations.filter_map(|it| Some((*it, Zeroizing::new(secrets.by_generation.get(it)?.0))));
+        self.keyring.fill(keys.clone(), opened.collect(), rotations.collect());
     }
 
     /// Gives a project a new key, unless this server is locked. The key is used only once it is read back from the state.
@@ -228,7 +235,7 @@ impl Attempt {
         // Always include the current secret, because a project may get a key wrapped with it before this
         // dealing commits.
         let current = keys.dealing.as_ref().map(|dealing| dealing.generation);
-        let needed: BTreeSet<u64> = keys.projects.values().map(|key| key.generation).chain(current).collect();
+        let needed: BTreeSet<u64> = keys.needed_secrets().chain(current).collect();
         let former = needed.into_iter().map(|generation| {
             let former = known.by_generation.get(&generation)?;
             Some((generation, secret.wrap(former, &purpose_of_former(generation))))

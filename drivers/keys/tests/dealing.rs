@@ -28,8 +28,9 @@ fn public_key(seed: u8) -> PublicKey {
     PublicKey(ed25519_dalek::SigningKey::from_bytes(&[seed; 32]).verifying_key().to_bytes())
 }
 
+/// The key of a volume that is created with its project's key.
 fn key_of(custody: &Custody, project: ProjectId) -> Option<VolumeKey> {
-    custody.keyring().volume_key(KeyName { project, resource: ResourceId::from_u128(1) }).ok()
+    custody.keyring().volume_key(KeyName { project, resource: ResourceId(project.0) }).ok()
 }
 
 /// A request that has not taken effect yet.
@@ -103,7 +104,13 @@ impl Model {
                     return Err("stale".into());
                 }
                 let count = deal.dealing.holders.len();
-                Arc::make_mut(&mut self.now.keys).dealing = Some(deal.dealing);
+                let keys = Arc::make_mut(&mut self.now.keys);
+                if keys.dealing.as_ref().is_some_and(|it| it.recovery_key != deal.dealing.recovery_key) {
+                    let volumes = keys.projects.keys().map(|it| ResourceId(it.0));
+                    keys.pinned = volumes.map(|it| (it, keys.rotation_of(it))).collect();
+                    keys.rotations.insert(deal.dealing.generation, scp_model::Timestamp(0));
+                }
+                keys.dealing = Some(deal.dealing);
                 self.has_loss = self.holders().len() < count;
             }
             Late::Command(Command::AddProjectKey(add)) => {

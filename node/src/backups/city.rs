@@ -50,7 +50,8 @@ impl Saver<'_> {
     pub(super) async fn save_city(&self) -> Result<()> {
         let (open, backups) = (self.job.open().await?, &self.job.backups);
         let state = backups.state();
-        open.connection.run(store_recovery_key(backups, &open.target, &state).map(Ok)).await??;
+        let stored = store_recovery_key(backups, &self.job.key.target, &open.target, &state);
+        open.connection.run(stored.map(Ok)).await??;
         let (node, saved, key) = (backups.clone(), state.clone(), self.job.key.clone());
         let mut contents = spawn_blocking(move || city_contents(&node, &saved, &key)).await??;
         let entry = self.store_with_images(&open, &state, &mut contents).await?;
@@ -145,6 +146,7 @@ fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Ve
     let mut names = saved.deleted_projects_with_backups();
     names.extend(saved.tenancy.projects.values().map(|it| (it.id, it.name.clone())));
     let mut passwords = Vec::new();
+    let rotation = saved.backups.targets.get(&key.target).context("the target was removed")?.access.rotation;
     for (id, name) in names {
         let key = RepositoryKey { target: key.target.clone(), project: Some(id) };
         let approvers = saved.tenancy.approvers.get(&Some(id)).cloned();
@@ -154,7 +156,7 @@ fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Ve
             passwords.push(ProjectPassword {
                 id,
                 name,
-                password: backups.keyring().repository_password(Some(id))?,
+                password: backups.keyring().repository_password(Some(id), rotation)?,
                 approvers,
             });
         }

@@ -140,14 +140,25 @@ impl Backups {
         self.connect_target(target, None).await
     }
 
-    /// Returns the password of a project's repositories, or of the city's. Creates the key of an existing
-    /// project that has none yet.
-    pub async fn password(&self, project: Option<ProjectId>) -> Result<String> {
+    /// Returns the password of a project's repository in a target, or of the city's.
+    pub async fn password(&self, target: &Name, project: Option<ProjectId>) -> Result<String> {
+        let rotation = self.state().backups.targets.get(target).map(|it| it.access.rotation);
+        let rotation = rotation.with_context(|| message::unknown_target(target).english())?;
+        self.password_in(rotation, project).await
+    }
+
+    /// Waits briefly for a project's key, or the city's.
+    pub async fn await_key(&self, project: Option<ProjectId>) -> Result<()> {
+        self.password_in(0, project).await.map(drop)
+    }
+
+    /// Derives a repository's password. Creates the key of an existing project that has none yet.
+    pub(super) async fn password_in(&self, rotation: u64, project: Option<ProjectId>) -> Result<String> {
         let exists = project.is_none_or(|id| self.state().tenancy.projects.contains_key(&id));
         if let Some(custody) = self.proposer.custody.as_ref().filter(|_| exists) {
             Box::pin(await_project_key(&self.proposer, custody, secret::key_of(project).project)).await;
         }
-        Ok(self.keyring().repository_password(project).map_err(secrets::Unreadable::from)?)
+        Ok(self.keyring().repository_password(project, rotation).map_err(secrets::Unreadable::from)?)
     }
 
     async fn open_repository(
@@ -158,7 +169,7 @@ impl Backups {
         let discovered = self.discovered_password(&self.state(), key)?;
         let password = match discovered {
             Some(password) => password,
-            None => self.password(key.project).await?,
+            None => self.password(&key.target, key.project).await?,
         };
         let (connection, target) = self.connect_target(&key.target, sends_to).await?;
         let repository = match key.project {
@@ -189,8 +200,7 @@ impl Backups {
         sealed: &str,
         sends_to: Option<RepositoryKey>,
     ) -> Result<Connection> {
-        // This call waits briefly for the city's key to become available.
-        self.password(None).await?;
+        self.await_key(None).await?;
         let workspace = self.workspace().await.context("the server cannot create its backup cache")?;
         // A recovery rehearsal must not undelete files, so it reads the bucket's version history, which
         // includes deleted files.

@@ -91,9 +91,7 @@ impl Work {
             Self::Expire | Self::Forget | Self::Repair | Self::Prune | Self::Check => {
                 state.deletion_hold(&key.target).is_none()
             }
-            Self::Backups | Self::Logs => {
-                state.backup_hold(&key.target).is_none() && state.bars_from_target(key, now).is_none()
-            }
+            Self::Backups | Self::Logs => state.sending_hold(key, now).is_none(),
         };
         is_open && state.backup_worker(key, now) == Some(me)
     }

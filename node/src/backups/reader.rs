@@ -141,7 +141,7 @@ impl Snapshot {
 
     /// Waits until a project's key is available. A new project does not have one yet.
     async fn await_key(&self, key: KeyName) -> io::Result<()> {
-        self.repository.backups.password(Some(key.project)).await.map(drop).map_err(node_error)
+        self.repository.backups.await_key(Some(key.project)).await.map_err(node_error)
     }
 }
 

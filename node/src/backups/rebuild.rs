@@ -33,11 +33,16 @@ fn label_of(recovery_key: PublicKey) -> String {
 
 /// Stores the password of the city's repository in the target, encrypted for the recovery code in `state`,
 /// unless the newest entry already has it. Removes the entries that no backup needs.
-pub async fn store_recovery_key(backups: &Backups, target: &Target, state: &State) -> Result<()> {
+pub async fn store_recovery_key(
+    backups: &Backups,
+    name: &Name,
+    target: &Target,
+    state: &State,
+) -> Result<()> {
     let recovery_key = state.keys.dealing.as_ref().context("the city has no recovery code")?.recovery_key;
     let (label, entries) = (label_of(recovery_key), target.recovery().snapshots().await?.snapshots);
     if entries.last().and_then(|it| it.tag("label")) != Some(label.as_str()) {
-        let password = backups.password(None).await?.parse::<Digest>().ok();
+        let password = backups.password(name, None).await?.parse::<Digest>().ok();
         let sealed = password.and_then(|it| scp_keys::seal_key(it, recovery_key));
         let blob = SealedBlob { label, sealed: sealed.context("the recovery code's key is invalid")?.0 };
         // Date the new entry after the previous one, even if the clock has been set back.

@@ -101,12 +101,41 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
         revive_identity(&backups, &name, &connection).await?;
     }
     let lock_s = backups.lock_s(&location, retention);
-    let target = match step {
-        TargetTestStep::Inspect => discover(&connection).await?,
-        TargetTestStep::Prepare => Some(prepare(&backups, &connection, lock_s).await?),
+    let (target, rotation) = match step {
+        TargetTestStep::Inspect => (discover(&connection).await?, rotation_at(&backups, &connection).await?),
+        TargetTestStep::Prepare => {
+            let (target, rotation) = prepare(&backups, &connection, lock_s).await?;
+            (Some(target), rotation)
+        }
     };
     let protection = protection(&connection.remote, folder, lock_s);
-    Ok(TargetFindings { location, identity: target.map(|it| it.id().to_string()), protection })
+    Ok(TargetFindings { location, identity: target.map(|it| it.id().to_string()), protection, rotation })
+}
+
+/// Finds the rotation whose password opens a location. One without backups of this city gets the newest.
+async fn rotation_at(backups: &Backups, connection: &Connection) -> Result<u64> {
+    let state = backups.state();
+    let newest = state.keys.rotation();
+    let found = if newest == 0 { None } else { discover(connection).await? };
+    let Some(target) = found else { return Ok(newest) };
+    if let Some(rotation) = known_rotation(backups, &target) {
+        return Ok(rotation);
+    }
+    for rotation in state.keys.all_rotations() {
+        let city = target.city(&backups.password_in(rotation, None).await?);
+        match connection.run(city.snapshots()).await {
+            Ok(_) => return Ok(rotation),
+            Err(Error::WrongPassword | Error::Missing) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(newest)
+}
+
+/// Returns `None` if the city does not have this target.
+fn known_rotation(backups: &Backups, target: &Target) -> Option<u64> {
+    let (state, identity) = (backups.state(), target.id().to_string());
+    state.backups.targets.values().find(|it| it.access.identity == identity).map(|it| it.access.rotation)
 }
 
 /// Returns `None` if the location is not a target.
@@ -121,27 +150,27 @@ async fn discover(connection: &Connection) -> Result<Option<Target>> {
     }
 }
 
-async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Result<Target> {
+/// Returns the target, and the rotation of its passwords.
+async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Result<(Target, u64)> {
     match &connection.remote {
         Remote::Bucket(bucket) => bucket.prepare().await?.require_lock()?,
         Remote::Partner(storage) => storage.set_lock_period(lock_s).await?,
         Remote::None => {}
     }
-    let known: Vec<String> =
-        backups.state().backups.targets.values().map(|it| it.access.identity.clone()).collect();
-    if !known.is_empty()
+    if !backups.state().backups.targets.is_empty()
         && let Some(target) = discover(connection).await?
-        && known.contains(&target.id().to_string())
+        && let Some(rotation) = known_rotation(backups, &target)
     {
         let probed = connection.run(target.probe()).await;
         return match probed {
             // Accept a full target, or its retention could never be shortened.
-            Ok(_) | Err(Error::Full(_)) => Ok(target),
+            Ok(_) | Err(Error::Full(_)) => Ok((target, rotation)),
             Err(error) => Err(error.into()),
         };
     }
-    let password = backups.password(None).await?;
+    let rotation = rotation_at(backups, connection).await?;
+    let password = backups.password_in(rotation, None).await?;
     let target = connection.run(Target::prepare(connection.access.clone(), &password)).await?;
     connection.run(target.probe()).await?;
-    Ok(target)
+    Ok((target, rotation))
 }

@@ -22,6 +22,7 @@ use tokio::{
 use super::wrapping::Wrapping;
 use crate::{
     core::Core,
+    machine::Published,
     proposer::Proposer,
     services::Service,
     wire::{self, GetKeyPart, StoreShare},
@@ -129,6 +130,11 @@ pub async fn await_project_key(proposer: &Proposer, custody: &Arc<Custody>, proj
         let _ = custody.add_project_key(&peers, project).await;
     }
     let _ = timeout(KEY_WITHIN, custody.keyring().wait_for(project)).await;
+}
+
+/// Connects the keyring to the node's state. Call it before any entry is applied.
+pub fn follow(published: Published, custody: &Custody) {
+    custody.keyring().follow(move || published.state().keys.clone());
 }
 
 pub fn start_services(core: &Core, custody: &Arc<Custody>) {

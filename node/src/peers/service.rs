@@ -249,8 +249,8 @@ impl Parts {
         self.backups.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
     }
 
-    async fn backup_password(&self) -> Result<Result<String, String>, Refusal> {
-        Ok(self.backups()?.password(None).await.map_err(|error| error.to_string()))
+    async fn backup_password(&self, target: &scp_model::Name) -> Result<Result<String, String>, Refusal> {
+        Ok(self.backups()?.password(target, None).await.map_err(|error| error.to_string()))
     }
 
     fn databases(&self) -> Result<&Databases, Refusal> {
@@ -415,7 +415,7 @@ impl Parts {
                 &self.vaults()?.ask(&it.partner, &it.request).await.map_err(|error| error.to_string()),
             ),
             NodeRequest::TestBackupTarget(it) => it.reply(&self.backups()?.test(&it.test).await),
-            NodeRequest::GetBackupPassword(it) => it.reply(&self.backup_password().await?),
+            NodeRequest::GetBackupPassword(it) => it.reply(&self.backup_password(&it.target).await?),
             NodeRequest::GetBackupProgress(it) => it.reply(&self.backups()?.progress(&it.target)),
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::GetBootId(it) => it.reply(&reboot::boot_id()),

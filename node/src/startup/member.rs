@@ -93,6 +93,7 @@ impl Member {
         let listener =
             TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
         let published = Published::default();
+        crate::encryption::follow(published.clone(), &start.server.custody);
         crate::outbound::follow(published.clone(), start.server.custody.keyring());
         let clock = Arc::new(CityClock::new(start.clock.clone()));
         let issuer = Arc::new(Issuer {

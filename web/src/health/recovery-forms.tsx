@@ -53,7 +53,7 @@ function NewCode({ code, isReplacement }: { code: Promise<RecoveryCode>; isRepla
       {isReplacement && (
         <p>
           {t(
-            "The old code still opens existing projects and all backups in a target, even future ones. If it was disclosed, change the logins of the targets.",
+            "Backups to the existing targets stop: add a target in an empty location. The old code still opens existing data, and new data gets new keys.",
           )}
         </p>
       )}

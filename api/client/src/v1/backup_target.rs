@@ -241,6 +241,8 @@ pub struct BackupTargetSet {
     pub classes: Option<Vec<String>>,
     /// The city only reads a paused target.
     pub paused: Option<bool>,
+    /// Continues the backups although a replaced recovery code opens them, until the next replacement.
+    pub accept_old_key: Option<bool>,
     /// A UUID. A request with the id of a running test of the location continues that test.
     pub test_id: Option<String>,
 }

@@ -149,7 +149,7 @@ impl TargetView<'_> {
     }
 
     fn hold(&self) -> Option<Message> {
-        self.state.backup_hold(self.name).or_else(|| self.state.bars_from_target(&self.city(), self.now))
+        self.state.run_hold(self.name, self.now)
     }
 
     fn title(&self, subject: Subject) -> String {

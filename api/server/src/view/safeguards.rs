@@ -47,6 +47,7 @@ fn in_targets(state: &State, now: Timestamp) -> impl Iterator<Item = ResourceId>
         let protection = state.backups.targets.get(&key.target).map(|it| &it.access.protection);
         !matches!(protection, Some(TargetProtection::OwnDisk { .. }))
             && state.bars_from_target(key, now).is_none()
+            && state.old_key_hold(&key.target).is_none()
     });
     let objects = outside.flat_map(|(_, it)| it.catalog.values()).flat_map(|it| it.backup.objects());
     objects.filter_map(|it| if let Subject::Resource(key) = it.subject { Some(key.id) } else { None })

@@ -135,6 +135,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<String> {
         .flatten()
         .map(str::to_owned)
         .chain(super::theft::note(state))
+        .chain(super::theft::old_keys_note(state))
         .chain(redundancy::note(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))

@@ -1,8 +1,16 @@
-//! What a stolen system disk discloses, and what people must change afterwards.
+//! What a stolen system disk or a replaced recovery code discloses, and what people must change afterwards.
 
 use scp_model::{
-    Kind, NodeId, ProjectId, Subject, app::settings::without_login, backup::BackupSchedule,
-    database::Database, resource::Resource, tenancy::City, treaty::Treaty, volume::Volume,
+    Kind, NodeId, ProjectId, Subject,
+    app::settings::without_login,
+    backup::BackupSchedule,
+    database::{Database, Encryption},
+    keys::folder_id,
+    message,
+    resource::Resource,
+    tenancy::City,
+    treaty::Treaty,
+    volume::Volume,
 };
 use scp_state::State;
 
@@ -35,7 +43,13 @@ pub(super) fn note(state: &State) -> Option<String> {
 pub(crate) fn exposure(state: &State, current: &[NodeId]) -> v1::Exposure {
     let is_replaced = state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty());
     let behind = state.nodes.keys().filter(|node| is_replaced && !current.contains(node));
-    let steps = [trust(state), logins(state), state.city.iter().flat_map(|city| data(state, city)).collect()];
+    let steps = [
+        trust(state),
+        logins(state),
+        state.city.iter().flat_map(|city| data(state, city)).collect(),
+        data_with_old_keys(state),
+        secrets_with_old_keys(state),
+    ];
     v1::Exposure {
         servers_with_former_authority: behind.map(|node| node_reference(state, *node)).collect(),
         steps: steps.concat(),
@@ -151,4 +165,97 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
         ));
     }
     steps
+}
+
+pub(super) fn old_keys_note(state: &State) -> Option<String> {
+    (state.keys.rotation() > 0 && !data_with_old_keys(state).is_empty())
+        .then(|| message::old_keys_remain().english())
+}
+
+/// A step that names all its objects; `None` if there are none.
+fn old_key(code: &str, what: &str, names: &[String], remedy: &str) -> Option<v1::ExposureStep> {
+    let what = format!("{what} with an old key: {}", names.join(", "));
+    (!names.is_empty()).then(|| step(&format!("old_key_{code}"), what, remedy))
+}
+
+fn pinned(state: &State, kind: Kind) -> Vec<String> {
+    let all = state.resources_and_trash_of(kind);
+    all.filter(|it| state.keys.pinned.contains_key(&it.id)).map(|it| name(state, it)).collect()
+}
+
+/// The steps for data that a replaced recovery code opens, or a state from before encryption.
+fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
+    let keys = &state.keys;
+    let targets = state.backups.targets.iter().filter(|(_, it)| it.access.rotation < keys.rotation());
+    let targets: Vec<String> = targets.map(|it| it.0.to_string()).collect();
+    let schedules =
+        state.each::<BackupSchedule>().filter(|(_, it)| keys.pinned.contains_key(&folder_id(it.repository)));
+    let schedules: Vec<String> = schedules.map(|it| name(state, it.0)).collect();
+    let converted = state.each::<Database>().filter(|(resource, it)| {
+        matches!(it.encryption, Encryption::Converted | Encryption::Wrapped(_))
+            && !keys.pinned.contains_key(&resource.id)
+    });
+    let mut databases = pinned(state, Kind::Database);
+    databases.extend(converted.map(|it| name(state, it.0)));
+    let steps = [
+        old_key(
+            "targets",
+            "backup targets",
+            &targets,
+            "Add a target in an empty location: scpctl backup target add NAME URL --wait",
+        ),
+        old_key(
+            "schedules",
+            "backup schedules",
+            &schedules,
+            "Replace them, with a new folder and passphrase: scpctl backup schedule --help",
+        ),
+        old_key(
+            "volumes",
+            "volumes and shares",
+            &pinned(state, Kind::Volume),
+            "Stop their users, back them up, and restore them under new names: scpctl restore --help",
+        ),
+        old_key(
+            "databases",
+            "databases",
+            &databases,
+            "Stop their clients, and replace each with a copy: scpctl db restore NAME --as NEW --wait",
+        ),
+    ];
+    steps.into_iter().flatten().collect()
+}
+
+/// The steps for secrets that a replaced recovery code opens.
+fn secrets_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
+    let Some(at) = state.keys.rotations.values().next_back() else { return Vec::new() };
+    // A restored TPM keeps the passphrase of its original, whose age is unknown.
+    let tpms = state.compute.vms.values().filter(|vm| {
+        let tpm = &vm.control.stores.tpm;
+        tpm.passphrase.is_some()
+            || (tpm.is_encrypted && state.keys.pinned.contains_key(&vm.key_name().resource))
+    });
+    let tpms: Vec<String> = tpms.map(|vm| vm.spec.name.to_string()).collect();
+    let secrets = "variables, passwords, logins of targets, user data, TOTP secrets and keys of certificates";
+    let steps = [
+        old_key(
+            "tpms",
+            "TPMs",
+            &tpms,
+            "Restore each VM under a new name, suspend BitLocker, and replace its TPM",
+        ),
+        old_key(
+            "exports",
+            "iSCSI exports",
+            &pinned(state, Kind::IscsiExport),
+            "Export the volumes' copies instead",
+        ),
+        old_key("mail", "mail queues", &pinned(state, Kind::App), "Push each application under a new name"),
+        Some(step(
+            "old_key_secrets",
+            format!("{secrets} from before {}", v1::Time(*at)),
+            "If somebody else has the replaced recovery code, change them",
+        )),
+    ];
+    steps.into_iter().flatten().collect()
 }

@@ -47,11 +47,18 @@ pub fn back_up(cluster: &TestCluster) {
     let (location, protection) =
         (TargetLocation::Folder { path: "/mnt/nas".into() }, TargetProtection::Deletable);
     let target = BackupTarget {
-        access: TargetAccess { location, protection, credentials: String::new(), identity: "nas".into() },
+        access: TargetAccess {
+            location,
+            protection,
+            credentials: String::new(),
+            identity: "nas".into(),
+            rotation: 0,
+        },
         settings: Default::default(),
         added_at: state.time,
         requested_at: state.time,
         audit_withheld_through: 0,
+        state_due_from: 0,
         locks: Default::default(),
         reach: [(cluster.node, TargetReach { since: state.time, fault: None })].into(),
     };

@@ -104,6 +104,9 @@ catalogue! {
     target_needs_recovery_code() = "the city has no recovery code, which a rebuild from these backups needs";
     other_target_there(target) = "this location does not hold the backups of the target {target}";
     target_added_already(target) = "this location is already the target {target}";
+    accept_old_key(target) = "continue the backups to {target}, although a replaced recovery code opens them";
+    old_keys_remain() = "a replaced recovery code still opens some data: scpctl encryption exposure";
+    target_has_old_key(target) = "backups to {target} have stopped, because a replaced recovery code would open them. Add a target in an empty location, or, if nobody else has that code: scpctl backup target set {target} --accept-old-key";
     target_paused(target) = "{target} is paused: scpctl backup target set {target} --resume";
     recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";
     target_retains_nothing(target) = "{target} does not retain deleted backups; only S3 and partner cities do";

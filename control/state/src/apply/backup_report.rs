@@ -86,7 +86,7 @@ impl State {
     fn accepts_report(&self, key: &RepositoryKey, node: NodeId, report: &RepositoryReport) -> Verdict {
         let is_current = match report {
             RepositoryReport::Claim => {
-                refuse(self.backup_hold(&key.target).or_else(|| self.bars_from_target(key, self.time)))?;
+                refuse(self.sending_hold(key, self.time))?;
                 self.backup_worker(key, self.time) == Some(node)
             }
             RepositoryReport::Saved { entry, .. } => {

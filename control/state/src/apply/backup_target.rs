@@ -44,6 +44,8 @@ impl Effect for ChangeTarget {
                 refuse(state.backup_hold(name).or_else(|| state.bars_from_target(&city, state.time)))?;
                 if self.change == TargetChange::Undelete {
                     state.request_revival(name)?;
+                } else {
+                    refuse(state.old_key_hold(name))?;
                 }
                 return state.request_backups(name);
             }
@@ -123,6 +125,7 @@ impl State {
             added_at: now,
             requested_at: Timestamp(0),
             audit_withheld_through: 0,
+            state_due_from: 0,
             locks: Default::default(),
             reach: Default::default(),
         });
@@ -291,7 +294,7 @@ impl State {
         each(&mut self.backups.targets, |target| {
             target.reach.clear();
             target.locks = Default::default();
-            (target.added_at, target.requested_at) = (now, now);
+            (target.added_at, target.requested_at, target.state_due_from) = (now, now, 0);
         });
         each(&mut self.backups.repositories, |repository| {
             repository.status.worker = None;

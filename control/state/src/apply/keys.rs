@@ -3,20 +3,24 @@
 //! # Guarantees
 //! - A project key is never replaced, and is removed only with its project, or with that project's last backup.
 //! - Dealings form one sequence, and each carries every earlier secret that a project key needs.
+//! - A rotation is part of the dealing's commit, and changes the key of no existing object.
 //! - Every dealing can be opened with a recovery code.
 
 use std::sync::Arc;
 
 use scp_model::{
-    Level, Rejection, Subject,
+    Level, Rejection, ResourceId, Subject,
+    backup::BackupSchedule,
+    backup_target::BackupTarget,
     command::{AddProjectKey, DealSecret, SetRecoveryKey},
-    keys::{Dealing, HOLDERS_MAX, Wrapped},
+    keys::{Dealing, HOLDERS_MAX, Wrapped, folder_id},
     secret::CITY_KEY,
 };
 
 use super::{
     Change, Effect, Verdict,
     check::{invalid, stale},
+    time::each,
 };
 use crate::limits::{FORMER_SECRETS_MAX, WRAPPED_KEY_BYTES_MAX};
 
@@ -48,8 +52,44 @@ impl Effect for DealSecret {
         if holders.keys().any(|node| !change.state.nodes.contains_key(node)) {
             return Err(stale("a holder of a share has left the city"));
         }
-        Arc::make_mut(&mut change.state.keys).dealing = Some(self.dealing.clone());
+        let before = Arc::make_mut(&mut change.state.keys).dealing.replace(self.dealing.clone());
+        let old_code = before.map(|it| it.recovery_key);
+        if change.state.level >= Level::FOURTH && old_code != Some(self.dealing.recovery_key) {
+            // The first code also finds folders with old keys: earlier states have those in the clear.
+            let schedules = change.state.each::<BackupSchedule>();
+            let folders = schedules.map(|(_, it)| folder_id(it.repository)).collect();
+            change.pin_keys(folders);
+            if old_code.is_some() {
+                change.rotate_keys(self.dealing.generation);
+            }
+        }
         Ok(())
+    }
+}
+
+impl Change<'_> {
+    fn pin_keys(&mut self, objects: Vec<ResourceId>) {
+        let keys = Arc::make_mut(&mut self.state.keys);
+        let rotation = keys.rotation();
+        for id in objects {
+            keys.pinned.entry(id).or_insert(rotation);
+        }
+    }
+
+    fn rotate_keys(&mut self, generation: u64) {
+        let (before, index, now) = (self.state.keys.rotation(), self.index, self.now());
+        let objects = self.state.objects_with_derived_keys();
+        self.pin_keys(objects);
+        Arc::make_mut(&mut self.state.keys).rotations.insert(generation, now);
+        // A target that an earlier rotation has stopped gets the state only if the city has no other.
+        let is_in_use = |it: &BackupTarget| it.access.rotation == before || it.settings.accepts_old_key;
+        let has_none = !self.state.backups.targets.values().any(is_in_use);
+        each(&mut self.state.backups.targets, |target| {
+            if has_none || is_in_use(target) {
+                target.state_due_from = index;
+            }
+            target.settings.accepts_old_key = false;
+        });
     }
 }
 

@@ -65,6 +65,7 @@ impl State {
         let (location, after) = (&setup.access.location, &setup.settings);
         let known = self.backups.targets.get(name).filter(|it| it.access.location == *location);
         let action = match known.map(|it| &it.settings) {
+            Some(before) if after.accepts_old_key && !before.accepts_old_key => Guarded::LoosenPolicy,
             Some(before) if before.country == after.country && after.classes.is_subset(&before.classes) => {
                 let is_weaker = after.classes != before.classes
                     || after.every_s > before.every_s
@@ -84,6 +85,7 @@ impl State {
         )];
         messages.extend(after.country.map(message::declare_target_country));
         messages.extend(after.is_paused.then(|| message::stop_backups(name)));
+        messages.extend(after.accepts_old_key.then(|| message::accept_old_key(name)));
         Some((action, messages))
     }
 }

@@ -131,7 +131,8 @@ impl Plan<'_> {
     /// The backup status of the city's state. Its backup counts for a scheduled run only after all other
     /// items have completed that run.
     fn of_city(&self, others: &[ItemStanding]) -> Option<ItemStanding> {
-        let follows = others.iter().map(|it| it.status.saved_index).max().unwrap_or(0);
+        let follows =
+            others.iter().map(|it| it.status.saved_index).fold(self.target.state_due_from, u64::max);
         let mut city = self.standing(&self.state.describe_backup(Subject::City, self.now)?, follows);
         let turn = self.target.turn(self.now);
         let pending = others.iter().filter(|it| it.is_pending && it.has_worker).map(|it| &it.status);
@@ -178,7 +179,7 @@ impl State {
     }
 
     fn backup_plan(&self, key: &RepositoryKey, now: Timestamp) -> Option<Plan<'_>> {
-        let is_open = self.backup_hold(&key.target).is_none() && self.bars_from_target(key, now).is_none();
+        let is_open = self.sending_hold(key, now).is_none();
         let target = self.backups.targets.get(&key.target).filter(|_| is_open)?;
         let (repository, has_worker) =
             (self.backups.repositories.get(key), self.backup_worker(key, now).is_some());

@@ -102,6 +102,8 @@ pub(super) enum Row {
     Root(RootSpec, BuiltRoot),
     Operation(Box<Operation>),
     Backups(Box<BackupRow>),
+    Rotation(u64, Timestamp),
+    PinnedKey(ResourceId, u64),
 }
 
 /// The eviction of a VM, in the format of the first level.
@@ -177,6 +179,8 @@ pub(super) enum RowOf<'a> {
     Root(&'a RootSpec, &'a BuiltRoot),
     Operation(&'a Operation),
     Backups(Box<BackupRow>),
+    Rotation(u64, Timestamp),
+    PinnedKey(ResourceId, u64),
 }
 
 /// The parts of the state that exist only once.

@@ -1,7 +1,7 @@
 //! Tests the decisions about backup targets, with a worker that only executes them.
 
 use scp_model::{
-    Timestamp,
+    Kind, Timestamp,
     backup_target::{
         DAY_MS, HOUR_MS, RecoveryChoice, RepositoryKey, RepositoryReport, RepositoryTask, SavedChain,
         SavedKind, TargetProtection, TargetReport,
@@ -15,6 +15,7 @@ use scp_state::{
 use crate::support::{
     World,
     backup_targets::{entry, nas, reported, volume},
+    resources,
 };
 
 #[track_caller]
@@ -232,4 +233,37 @@ fn an_undelete_stays_due_and_holds_expiry_until_the_files_are_revived() {
     assert!(world.state.awaits_maintenance(&key, world.now()) && !world.state.awaits_revival(&key));
     report(&mut world, &key, RepositoryReport::Adopted(vec![entry]));
     assert_eq!(backups_of_scans(&world), 1);
+}
+
+#[test]
+fn after_a_new_recovery_code_an_old_target_gets_only_one_more_state() {
+    let mut world = city();
+    nights(&mut world, 1);
+    must(&mut world, "recovery-key y replaces=x\n deal 2 holders=a code=y");
+    assert_eq!(work(&mut world), [SavedKind::City]);
+    world.run(&format!("wait ms={DAY_MS}"));
+    assert!(work(&mut world).is_empty() && find(&world, SavedKind::Volume, "scans").is_ok());
+    assert!(world.run("target-run").contains("--accept-old-key"));
+    assert_eq!(world.state.deletion_hold(&nas()), None);
+    must(&mut world, "target-add old-key=yes");
+    assert!(work(&mut world).contains(&SavedKind::Volume));
+    must(&mut world, "recovery-key z replaces=y\n deal 3 holders=a code=z former=2");
+    assert!(world.run("target-claim default").contains("--accept-old-key"));
+    must(&mut world, "target-remove\n target-add rotation=3");
+    assert!(work(&mut world).contains(&SavedKind::Volume));
+}
+
+#[test]
+fn a_rotation_changes_only_the_keys_of_later_objects() {
+    let mut world = city();
+    must(
+        &mut world,
+        "create volume first encrypted=yes\n recovery-key y replaces=x\n deal 2 holders=a code=y
+        create volume second encrypted=yes\n deal 3 holders=a code=y former=2
+        recovery-key z replaces=y\n deal 4 holders=a code=z former=2\n create volume third encrypted=yes",
+    );
+    assert!(world.run("deal 5 holders=a code=z former=4").contains("lacks a secret"));
+    let ids = ["first", "second", "third", "scans"].map(|it| resources::id(&mut world, Kind::Volume, it));
+    assert_eq!(ids.map(|it| world.state.keys.rotation_of(it)), [0, 2, 4, 4]);
+    assert!(State::from_bytes(&world.state.to_bytes()).expect("it is read") == world.state);
 }

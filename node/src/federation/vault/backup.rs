@@ -109,6 +109,7 @@ impl Run {
             credentials: test.credentials,
             identity: found.identity.ok_or_else(|| failed("the partner has not stored the target"))?,
             protection: found.protection,
+            rotation: found.rotation,
         };
         let name = match state.backups.targets.contains_key(partner) {
             true => Name::new(format!("vault-{partner}")).map_err(failed)?,
@@ -126,8 +127,7 @@ impl Run {
             let (state, now) = (self.state(), self.now());
             let (name, target) =
                 state.target_in(&self.link.partner).ok_or_else(|| failed("its target was removed"))?;
-            let city = RepositoryKey { target: name.clone(), project: None };
-            if let Some(hold) = state.backup_hold(name).or_else(|| state.bars_from_target(&city, now)) {
+            if let Some(hold) = state.run_hold(name, now) {
                 return Err(failed(hold.english()));
             }
             let (turn, items) =

@@ -266,7 +266,7 @@ impl Run {
         }
         let name = key_name(state.resources.get(&key).ok_or_else(|| failed("it is deleted"))?);
         // This call waits until the project's key is available.
-        self.backups.password(Some(name.project)).await.map_err(failed)?;
+        self.backups.await_key(Some(name.project)).await.map_err(failed)?;
         let secret = self.backups.keyring().vault_key(name).map_err(failed)?;
         Ok(Session { partner: Arc::new(self.link.clone()), object: key.id, until, key: secret })
     }

@@ -201,7 +201,12 @@ async fn find_and_prepare(
         ))
     })?;
     let city = proposer.published.state().city.as_ref().map(|city| city.id);
-    let (city, secret) = (city.ok_or_else(|| refused("there is no city yet".into()))?, passphrase.clone());
+    let city = city.ok_or_else(|| refused("there is no city yet".into()))?;
+    // A replaced recovery code may open the key that this passphrase gave before.
+    let secret = match state.keys.rotation() {
+        0 => passphrase.clone(),
+        rotation => format!("{passphrase}\n{rotation}"),
+    };
     let key = tokio::task::spawn_blocking(move || keys::derive(city, &secret)).await;
     let key = key.map_err(|error| ClusterError::Internal { why: error.to_string() })?;
     let request = PrepareFolder { folder, passphrase, key: key.clone() };

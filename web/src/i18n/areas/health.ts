@@ -94,11 +94,11 @@ export const texts = {
     "Este es otro código de recuperación.",
     "Αυτός είναι άλλος κωδικός ανάκτησης.",
   ],
-  "The old code still opens existing projects and all backups in a target, even future ones. If it was disclosed, change the logins of the targets.":
+  "Backups to the existing targets stop: add a target in an empty location. The old code still opens existing data, and new data gets new keys.":
     [
-      "O código antigo continua a abrir os projetos existentes e todas as cópias num destino, mesmo as futuras. Se foi divulgado, altere as credenciais dos destinos.",
-      "El código anterior sigue abriendo los proyectos existentes y todas las copias de un destino, incluso las futuras. Si se ha divulgado, cambie las credenciales de los destinos.",
-      "Ο παλιός κωδικός ανοίγει ακόμη τα υπάρχοντα έργα και όλα τα αντίγραφα σε έναν προορισμό, ακόμη και τα μελλοντικά. Αν διέρρευσε, αλλάξτε τα διαπιστευτήρια των προορισμών.",
+      "As cópias para os destinos existentes param: adicione um destino num local vazio. O código antigo continua a abrir os dados existentes, e os novos recebem novas chaves.",
+      "Las copias a los destinos existentes se detienen: añada un destino en una ubicación vacía. El código anterior sigue abriendo los datos existentes, y los nuevos reciben claves nuevas.",
+      "Τα αντίγραφα προς τους υπάρχοντες προορισμούς σταματούν: προσθέστε προορισμό σε κενή τοποθεσία. Ο παλιός κωδικός ανοίγει ακόμη τα υπάρχοντα δεδομένα, και τα νέα παίρνουν νέα κλειδιά.",
     ],
   "Write the code on paper, store it away from the servers, and type it below. Older backups still need the old code.":
     [

@@ -90,8 +90,8 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
         let identity = found
             .identity
             .ok_or_else(|| invalid("url", "has no backups, and a paused target is only read"))?;
-        setup.access =
-            TargetAccess { location: found.location, identity, protection: found.protection, ..setup.access };
+        let (location, protection, rotation) = (found.location, found.protection, found.rotation);
+        setup.access = TargetAccess { location, identity, protection, rotation, ..setup.access };
         setup.tested_by = Some(node);
     }
     let is_new = before.is_none() && call.repeated().is_none();
@@ -126,8 +126,9 @@ async fn draft(
     };
     let identity = known.map(|it| it.identity.clone()).unwrap_or_default();
     let protection = known.map_or(TargetProtection::Deletable, |it| it.protection.clone());
+    let rotation = known.map_or(0, |it| it.rotation);
     Ok(TargetSetup {
-        access: TargetAccess { location, credentials, identity, protection },
+        access: TargetAccess { location, credentials, identity, protection, rotation },
         settings,
         tested_by: None,
     })
@@ -156,6 +157,7 @@ fn settings(
         at_minute: body.at_minute.unwrap_or(base.at_minute),
         retention: retention.map_err(|it| invalid("keep", it))?,
         is_paused: body.paused.unwrap_or(base.is_paused),
+        accepts_old_key: body.accept_old_key.unwrap_or(base.accepts_old_key),
     })
 }
 

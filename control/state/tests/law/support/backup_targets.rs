@@ -67,11 +67,13 @@ fn setup(world: &mut World, line: &Line<'_>) -> TargetSetup {
         credentials: "sealed".into(),
         identity: line.setting("identity").unwrap_or("first").into(),
         protection: TargetProtection::Deletable,
+        rotation: line.number("rotation").unwrap_or(0),
     };
     let settings = TargetSettings {
         country: line.setting("country").map(|it| it.parse().expect("a country")),
         retention: line.setting("keep").unwrap_or("3d").parse().expect("a retention"),
         is_paused: line.setting("paused").is_some(),
+        accepts_old_key: line.setting("old-key").is_some(),
         ..TargetSettings::default()
     };
     TargetSetup { access, settings, tested_by: Some(world.node("a")) }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use scp_cluster::ClusterError;
 use scp_model::{
-    Command, Proposal, Rejection, RequestId, Subject,
+    Command, ProjectId, Proposal, Rejection, RequestId, Subject,
     command::{Abroad, Access, RecordAccess},
 };
 use tokio::time::timeout;
@@ -62,6 +62,15 @@ impl Call {
         self.look(if is_listed { Access::Export } else { Access::Content }, subject).await
     }
 
+    /// Records a copy into `project` for the other projects whose data it has, if there are any.
+    pub(crate) async fn list_copy(&self, source: Subject, project: ProjectId) -> Result<(), Problem> {
+        if self.state.level < scp_model::Level::FOURTH || !self.state.has_foreign_data(source, project) {
+            return Ok(());
+        }
+        let access = Access::Copy { source, project };
+        Box::pin(self.record(RecordAccess { access, subject: Subject::City, abroad: None })).await
+    }
+
     /// Checks that the project's policy lets an object's data pass through this node.
     pub(crate) fn may_pass_here(&self, subject: Subject) -> Result<(), Problem> {
         let Some(here) = self.state.nodes.get(&self.cluster().node()) else { return Ok(()) };
@@ -97,8 +106,9 @@ impl Call {
         };
         self.permit.record_access(proposal.actor, proposal.command.clone());
         let is_export = matches!(access.access, Access::Export | Access::DatabaseConnection);
+        let is_copy = matches!(access.access, Access::Copy { .. });
         let must_be_listed =
-            is_export && self.proof.is_remote() && self.state.level >= scp_model::Level::THIRD;
+            is_export && self.proof.is_remote() && self.state.level >= scp_model::Level::THIRD || is_copy;
         // A slow commit must not refuse an export, so only the proposal's own deadline applies.
         let limit = if must_be_listed { Duration::MAX } else { WRITTEN_WITHIN };
         let why = match timeout(limit, self.cluster().propose(proposal)).await {
@@ -118,6 +128,9 @@ impl Call {
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => "the city did not answer in time".to_owned(),
         };
+        if is_copy {
+            return Err(ClusterError::NoQuorum { why }.into());
+        }
         if access.abroad.is_some() {
             let why = format!("a query between cities must be recorded in the audit log first: {why}");
             return Err(ClusterError::NoQuorum { why }.into());

@@ -6,8 +6,8 @@ use scp_api::{
     v1,
 };
 use scp_model::{
-    Actor, Command, Digest, Kind,
-    command::{RemoveNode, UpdateNode},
+    Actor, Command, Digest, Kind, Subject,
+    command::{Access, RecordAccess, RemoveNode, UpdateNode},
     node::{Evidence, Liveness, NodeProfile},
 };
 use serde_json::{Value, json};
@@ -204,6 +204,28 @@ async fn a_snapshot_with_another_projects_data_needs_as_strict_a_policy() {
     };
     snapshot("personal:eea,US").await.problem("data_forbidden");
     snapshot("personal:eea").await.ok();
+
+    let state = city.cluster.snapshot();
+    let subject = Subject::Image(state.find_image(OTHER, "copy").expect("the snapshot exists").id);
+    city.cluster.must(Command::RecordAccess(Box::new(RecordAccess {
+        access: Access::Export,
+        subject,
+        abroad: None,
+    })));
+    let listed = outside(&city, "admin", "?project=default").await;
+    let number = |place: &str| {
+        let mut copies = listed.iter().filter(|it| it.name == "atlas").filter_map(|it| it.outside.as_ref());
+        copies.find(|it| it.place.starts_with(place)).expect(place).number
+    };
+    let copies = ["used by the project other", "copied into the project other", "exported by"].map(number);
+    let changes = [("/v1/projects/other/data-rules", "personal:eea,US"), (RULES, "personal:home")];
+    for (project, clause) in changes {
+        city.put("admin", project, rules(clause)).await.problem("data_forbidden");
+    }
+    city.post("admin", "/v1/where/erasures", json!({ "copies": copies })).await.ok();
+    for (project, clause) in changes {
+        city.put("admin", project, rules(clause)).await.ok();
+    }
 }
 
 #[tokio::test]
@@ -226,6 +248,9 @@ async fn a_restored_backup_with_another_projects_data_needs_as_strict_a_policy()
         let target = format!("/v1/images/{}?name=old&project=other&backup=nightly:{id}", Uuid::new_v4());
         city.by("stranger", Method::PUT, &target).send().await
     };
+    restore().await.problem("data_forbidden");
+    // The register still names the owner if the backup's volume is gone.
+    city.cluster.backups.lock().expect("no panic")[0].volume = scp_model::ResourceId::from_u128(7);
     restore().await.problem("data_forbidden");
     city.put("admin", "/v1/projects/other/data-rules", rules("personal:eea")).await.ok();
     restore().await.ok();

@@ -63,6 +63,17 @@ pub enum CopyPlace {
     Vault { name: Name, until: Timestamp },
     /// An encrypted repository in a backup target. With a time: it was removed, and locks keep its files until then.
     Target { name: Name, identity: String, locked_until: Option<Timestamp> },
+    /// The data is in another project of the city.
+    Project { id: ProjectId, name: Name, usage: ProjectUse },
+}
+
+/// How a project has another project's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ProjectUse {
+    /// VMs or volumes have read the owner's image under the owner's policy. Their backups contain its data.
+    Used,
+    /// The project has a copy, which only its own policy controls.
+    Copied,
 }
 
 /// Why a copy is no longer listed.
@@ -91,7 +102,11 @@ impl CopyPlace {
             Self::FormerServer { node, name }
             | Self::Server { node, name }
             | Self::Folder { node, name, .. } => Some((*node, name)),
-            Self::City { .. } | Self::Export { .. } | Self::Vault { .. } | Self::Target { .. } => None,
+            Self::City { .. }
+            | Self::Project { .. }
+            | Self::Export { .. }
+            | Self::Vault { .. }
+            | Self::Target { .. } => None,
         }
     }
 
@@ -104,6 +119,7 @@ impl CopyPlace {
             | Self::Server { .. }
             | Self::Folder { .. }
             | Self::City { .. }
+            | Self::Project { .. }
             | Self::Export { .. } => None,
         }
     }
@@ -116,6 +132,10 @@ impl std::fmt::Display for CopyPlace {
             Self::Server { name, .. } => write!(f, "left behind on {name}"),
             Self::Folder { name, path, .. } => write!(f, "left behind in {path} on {name}"),
             Self::City { name } => write!(f, "transferred to the city {name}"),
+            Self::Project { name, usage: ProjectUse::Used, .. } => write!(f, "used by the project {name}"),
+            Self::Project { name, usage: ProjectUse::Copied, .. } => {
+                write!(f, "copied into the project {name}, which needs as strict a policy")
+            }
             Self::Export { user } => write!(f, "exported by {user}"),
             Self::Target { name, .. } => write!(f, "backed up in the target {name}"),
             Self::Vault { name, until } => {

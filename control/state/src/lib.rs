@@ -44,6 +44,7 @@ pub mod evacuation;
 pub mod feasibility;
 mod fills;
 mod flattening;
+mod foreign_data;
 pub mod invariants;
 mod keys;
 pub mod level;

@@ -37,7 +37,7 @@ impl State {
 
     /// The data class of an outside copy under these rules. It rises if the original becomes more sensitive,
     /// and never falls.
-    fn class_under(&self, copy: &OutsideCopy, rules: &DataRules) -> Option<DataClass> {
+    pub(crate) fn class_under(&self, copy: &OutsideCopy, rules: &DataRules) -> Option<DataClass> {
         let parts = match copy.content {
             CopyContent::Holding(holding) => self.parts_of(holding),
             CopyContent::Object(subject) => self.parts_of_copy(subject),
@@ -52,24 +52,36 @@ impl State {
         residency.map_or(copy.class, |residency| self.class_under(copy, &residency.rules))
     }
 
-    fn copy_breaks(&self, copy: &OutsideCopy, rules: &DataRules, now: Timestamp) -> Option<Forbidden> {
+    /// Why a copy may not be where it is, if `project` has these rules.
+    fn copy_breaks(
+        &self,
+        copy: &OutsideCopy,
+        project: ProjectId,
+        rules: &DataRules,
+        now: Timestamp,
+    ) -> Option<Forbidden> {
+        if matches!(copy.place, CopyPlace::Project { .. }) {
+            return self.copy_escapes(copy, project, rules);
+        }
         self.breaks(rules, self.class_under(copy, rules), self.law_in(copy.country?), now)
     }
 
     /// Why a copy may not be where it is; `None` if it may, or if its country is unknown.
     pub fn forbids_outside(&self, copy: &OutsideCopy, now: Timestamp) -> Option<Forbidden> {
-        let residency = self.residency.projects.get(&copy.project.as_ref()?.0)?;
-        residency.all().find_map(|rules| self.copy_breaks(copy, rules, now))
+        let owner = copy.project.as_ref()?.0;
+        let residency = self.residency.projects.get(&owner)?;
+        residency.all().find_map(|rules| self.copy_breaks(copy, owner, rules, now))
     }
 
-    /// Human-readable list of a project's copies in other cities that these rules forbid.
+    /// Human-readable list of the copies in other cities and projects with which a project cannot have these rules.
     pub fn transfers_broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<String> {
         let transfers = self.outside_copies().filter(|(_, copy)| {
             matches!(copy.place, CopyPlace::City { .. } | CopyPlace::Vault { .. })
                 && copy.project.as_ref().is_some_and(|it| it.0 == project)
+                || matches!(copy.place, CopyPlace::Project { .. })
         });
         let broken = transfers.filter_map(|(number, copy)| {
-            let (forbidden, kind) = (self.copy_breaks(copy, rules, self.time)?, copy.content.word());
+            let (forbidden, kind) = (self.copy_breaks(copy, project, rules, self.time)?, copy.content.word());
             Some(format!("copy {number} of {kind} {}, {} ({forbidden})", copy.name, copy.place))
         });
         broken.collect()

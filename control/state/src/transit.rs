@@ -13,7 +13,7 @@ use scp_model::{
     treaty::Treaty,
 };
 
-use crate::{State, approvals::is_as_strict, residency::Part};
+use crate::{State, residency::Part};
 
 /// The holding that contains an object's data.
 fn holding_of(subject: Subject) -> Option<Holding> {
@@ -102,21 +102,6 @@ impl State {
     /// Why a country may not see what is in a project. Names and labels count as its most sensitive data.
     pub fn forbids_project(&self, project: ProjectId, country: Country, now: Timestamp) -> Option<Forbidden> {
         self.forbids_parts(&[Part { project, class: None }], self.law_in(country), now)
-    }
-
-    /// Finds another project whose policy restricts an object's data, and is stricter than that of `project`. A
-    /// copy in `project` would escape that policy. Public data is exempt, as it is in flattening.
-    pub fn stricter_owner(&self, source: Subject, project: ProjectId) -> Option<ProjectId> {
-        let own = self.residency.projects.get(&project).cloned().unwrap_or_default();
-        let is_stricter = |part: &Part| {
-            self.residency.projects.get(&part.project).into_iter().flat_map(|it| it.all()).any(|rules| {
-                rules.policy.clauses.iter().any(|it| it.class <= part.class.unwrap_or(rules.class()))
-                    && !is_as_strict(own.next.as_ref().unwrap_or(&own.rules), rules)
-            })
-        };
-        let parts = self.parts_of_copy(source).into_iter();
-        let mut foreign = parts.filter(|it| it.project != project && it.class != Some(DataClass::Public));
-        foreign.find(is_stricter).map(|part| part.project)
     }
 
     /// Checks that a project may receive another city's image of this class, and that a node may store it.

@@ -113,6 +113,9 @@ fn misplaced(detail: String) -> Problem {
         true => {
             "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that."
         }
+        false if detail.contains("copied into the project") => {
+            "Keep that project's policy as strict as the owner's. Or erase its copies, then: scpctl where --confirm-erased NUMBER"
+        }
         false => "Repeat it with --move, and the data is moved first.",
     };
     Problem::new(Code::DataForbidden, detail).remedy(remedy)

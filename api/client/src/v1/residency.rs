@@ -191,7 +191,7 @@ pub struct OutsideCopy {
 pub enum OutsideReason {
     /// Left behind on a server or in a folder.
     LeftBehind,
-    /// Transferred to another city.
+    /// Transferred to another city or project.
     Transferred,
     /// Exported by a user. The country is unknown: `ZZ`.
     Exported,

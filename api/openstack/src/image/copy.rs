@@ -88,7 +88,7 @@ impl VolumeCopy {
         os.may(Action::ResourceManage, Scope::Project(self.image.project))?;
         os.may(Action::ImageManage, Scope::Project(self.image.project))?;
         os.may_read(Access::Content, volume::subject(volume)).await?;
-        copy_keeps_policy(os, volume, self.image.project)?;
+        copy_keeps_policy(os, volume, self.image.project).await?;
         let taken = os
             .cluster()
             .take_snapshot(None, &[volume], SnapshotOwner::Unclaimed)
@@ -127,7 +127,7 @@ impl VolumeCopy {
         let (resource, volume) = os.resource::<Volume>("Volume", &self.volume.to_string())?;
         os.may(Action::ResourceManage, resource.project.map_or(Scope::City, Scope::Project))?;
         volume_may_be_here(os, resource)?;
-        copy_keeps_policy(os, self.volume, self.image.project)?;
+        copy_keeps_policy(os, self.volume, self.image.project).await?;
         os.look(Access::Content, Subject::Resource(resource.key())).await?;
         let base = volume.image.and_then(|id| os.state.compute.images.get(&id));
         let (bytes, format): (ByteStream, _) = match base {

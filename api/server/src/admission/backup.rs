@@ -1,7 +1,9 @@
 //! Checks who may read a schedule's backup, and where it may be restored.
 
 use scp_cluster::SavedVolume;
-use scp_model::{Kind, ProjectId, ResourceKey, Subject, command::Access, operation::BackupReference};
+use scp_model::{
+    Kind, ProjectId, ResourceKey, Subject, command::Access, operation::BackupReference, volume::Volume,
+};
 
 use super::{image::data_keeps_policy, resource::scope};
 use crate::{
@@ -20,11 +22,20 @@ pub(crate) fn is_readable(call: &Call, project: Option<ProjectId>, saved: &Saved
     }
 }
 
-/// Refuses a restore into `project` that would take another project's data out of its policy.
-pub(crate) fn keeps_policy(call: &Call, saved: &SavedVolume, project: ProjectId) -> Result<(), Problem> {
+/// Refuses a restore into `project` that would take another project's data out of its policy, and lists an
+/// allowed one for that project.
+pub(crate) async fn keeps_policy(
+    call: &Call,
+    saved: &SavedVolume,
+    project: ProjectId,
+) -> Result<(), Problem> {
     let volume = Subject::Resource(ResourceKey { kind: Kind::Volume, id: saved.volume });
-    let exists = call.state.project_of(volume) == Some(saved.project);
-    data_keeps_policy(call, if exists { volume } else { Subject::Project(saved.project) }, project)
+    // A backup names no image. If its volume is gone or may have been reverted, any that its project has used counts.
+    let is_same = call.state.project_of(volume) == Some(saved.project)
+        && call.state.spec_of::<Volume>(saved.volume).is_some_and(|it| it.reverts == 0 && it.image.is_none());
+    let source = if is_same { volume } else { Subject::Project(saved.project) };
+    [volume, source].into_iter().try_for_each(|it| data_keeps_policy(call, it, project))?;
+    call.list_copy(source, project).await
 }
 
 /// Refuses a backup that no image can hold, before it is read.

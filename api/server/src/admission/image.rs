@@ -118,12 +118,15 @@ pub fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem>
     refuse_here(ban, format!("a copy of volume {}", volume.name), node)
 }
 
-/// Refuses a snapshot or copy of a volume that would take another project's data out of its policy.
-pub fn copy_keeps_policy(call: &Call, volume: ResourceId, project: ProjectId) -> Result<(), Problem> {
-    data_keeps_policy(call, Unit::Replica(volume).subject(), project)
+/// Refuses a snapshot or copy of a volume that would take another project's data out of its policy, and lists
+/// an allowed one for that project.
+pub async fn copy_keeps_policy(call: &Call, volume: ResourceId, project: ProjectId) -> Result<(), Problem> {
+    let source = Unit::Replica(volume).subject();
+    data_keeps_policy(call, source, project)?;
+    call.list_copy(source, project).await
 }
 
-/// Like [`copy_keeps_policy`], for a volume whose data comes from any object or project.
+/// The check of [`copy_keeps_policy`], for a volume whose data comes from any object or project.
 pub(crate) fn data_keeps_policy(call: &Call, source: Subject, project: ProjectId) -> Result<(), Problem> {
     let Some(owner) = call.state.stricter_owner(source, project) else { return Ok(()) };
     let detail =

@@ -39,7 +39,7 @@ pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
     if run.record().is_none_or(|it| it.created.is_empty()) {
         if let CopySource::Volume(volume) = work.source {
             readable_volume(&run.call, &volume.to_string(), None)?;
-            copy_keeps_policy(&run.call, volume, work.project)?;
+            copy_keeps_policy(&run.call, volume, work.project).await?;
             run.call.look(Access::Content, subject(volume)).await?;
         }
         if let Some(claim) = snapshot(&run.call, work).await? {
@@ -92,7 +92,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
         CopySource::Backup(reference) => {
             let found = backup::find(call, *reference).await?;
             backup::fits_image(&found.backup)?;
-            backup::keeps_policy(call, &found.backup, project)?;
+            backup::keeps_policy(call, &found.backup, project).await?;
             take(call.cluster().read_backup(reference.schedule, found.backup).await?).await?
         }
         CopySource::City(from) => pull::take(run, origin.insert(from.clone()), id, project).await?,

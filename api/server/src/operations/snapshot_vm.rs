@@ -122,7 +122,9 @@ async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<A
         .map(|(it, volume)| SourceVolume { id: it.id, name: it.name.clone(), is_root: volume.is_root })
         .collect();
     let images = images(run, work, &sources)?;
-    sources.iter().try_for_each(|it| copy_keeps_policy(call, it.id, work.project))?;
+    for source in &sources {
+        copy_keeps_policy(call, source.id, work.project).await?;
+    }
     call.look(Access::Content, Subject::Vm(work.vm)).await?;
     Ok((sources, images))
 }
@@ -168,7 +170,9 @@ async fn find_set(
         let why = format!("was not taken with all disks of its VM; see: scpctl backup list {}", backup.name);
         return Err(Problem::invalid_field("backup", why));
     };
-    set.iter().try_for_each(|it| backup::keeps_policy(&run.call, it, work.project))?;
+    for saved in &set {
+        backup::keeps_policy(&run.call, saved, work.project).await?;
+    }
     let sources: Vec<SourceVolume> = set
         .iter()
         .map(|it| SourceVolume { id: it.volume, name: it.name.clone(), is_root: it.boots })

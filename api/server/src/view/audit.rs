@@ -152,6 +152,7 @@ fn looked(access: &RecordAccess, on: &str) -> String {
         (Access::Environment, _) => format!("read variables of {on}"),
         (Access::DatabaseLog | Access::AppLog, _) => format!("read log of {on}"),
         (Access::DatabaseConnection, _) => format!("connect to {on}"),
+        (Access::Copy { source, project }, _) => format!("copy {source} into project {project}"),
         (Access::DatabaseImport, _) => format!("import into {on}"),
     }
 }

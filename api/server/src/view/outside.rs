@@ -47,7 +47,7 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
             CopyPlace::FormerServer { .. } | CopyPlace::Server { .. } | CopyPlace::Folder { .. } => {
                 v1::OutsideReason::LeftBehind
             }
-            CopyPlace::City { .. } => v1::OutsideReason::Transferred,
+            CopyPlace::City { .. } | CopyPlace::Project { .. } => v1::OutsideReason::Transferred,
             CopyPlace::Export { .. } => v1::OutsideReason::Exported,
             CopyPlace::Vault { .. } => v1::OutsideReason::PartnerBackup,
             CopyPlace::Target { ref name, .. }

@@ -203,7 +203,7 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_projects_recovery_frees_a_volume_from_the_policy_of_an_image_that_is_no_longer_shared() {
+async fn a_restore_keeps_the_policy_of_an_image_that_is_unshared_or_deleted() {
     let city = with_shop().await;
     let image = uuid::Uuid::new_v4().to_string();
     let target = format!("/v1/images/{image}?name=scans&project=other&visibility=public");
@@ -213,14 +213,20 @@ async fn only_a_projects_recovery_frees_a_volume_from_the_policy_of_an_image_tha
     let target = format!("/v1/images/{image}/settings");
     city.by("admin", Method::PATCH, &target).json(json!({ "visibility": "private" })).send().await.ok();
     let rules = json!({ "classes": ["personal"], "policy": ["personal:home"] });
-    city.put("admin", "/v1/projects/other/data-rules", rules).await.ok();
+    city.put("admin", "/v1/projects/other/data-rules", rules.clone()).await.ok();
     back_up(&city.cluster);
     let done = restore(&city, "member", json!({ "kind": "volume", "name": "maps", "as": "old" })).await;
     assert_eq!(done["error"]["code"], "data_forbidden", "{done}");
     city.delete("admin", "/v1/volumes/maps?purge=true").await.ok();
-    let done = restore(&city, "admin", json!({ "kind": "project", "name": "default" })).await;
+    city.delete("admin", &format!("/v1/images/{image}")).await.ok();
+    let project = json!({ "kind": "project", "name": "default" });
+    let done = restore(&city, "admin", project.clone()).await;
+    assert_eq!(done["error"]["code"], "data_forbidden", "{done}");
+    city.put("admin", "/v1/projects/default/data-rules", rules).await.ok();
+    let done = restore(&city, "admin", project).await;
     assert_eq!(done["phase"], "succeeded", "{done}");
-    assert!(done.to_string().contains("returns without that project's policy"), "{done}");
+    let listed = city.get("admin", "/v1/where?project=other").await.ok().to_string();
+    assert!(listed.contains("copied into the project default"), "{listed}");
 }
 
 /// Whether `new` has all that `old` has. It may have further fields.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, Name, ResourceId, Subject, Timestamp};
+use crate::{Digest, Name, ProjectId, ResourceId, Subject, Timestamp};
 
 /// Records in the audit log that confidential data is about to be accessed. An export or a transfer is also
 /// listed as an [outside copy](crate::outside).
@@ -44,6 +44,12 @@ pub enum Access {
     Screen,
     /// A connection that loads a dump into a database. Requires the fourth format level.
     DatabaseImport,
+    /// A copy brings other projects' data into a project. The command's subject is the city, because the source may
+    /// be deleted. Requires the fourth format level.
+    Copy {
+        source: Subject,
+        project: ProjectId,
+    },
 }
 
 /// The other city in an access under a treaty.

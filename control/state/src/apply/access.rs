@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use scp_model::{
     Kind, Rejection, ResourceKey, Subject,
     command::{Access, Attempt, AuditConflict, AuditWitness, CountersignAudit, RecordAccess, RecordAttempt},
-    outside::CopyPlace,
+    outside::{CopyPlace, ProjectUse},
     treaty::Treaty,
 };
 
@@ -48,7 +48,12 @@ fn list_departure(access: &RecordAccess, change: &mut Change<'_>) {
             (CopyPlace::City { name: abroad.city.clone() }, treaty.map(|treaty| treaty.country))
         }
         (Access::Export | Access::DatabaseConnection, None) => {
-            (CopyPlace::Export { user: change.actor_name() }, None)
+            let place = CopyPlace::Export { user: change.actor_name() };
+            change.state.list_foreign_export(access.subject, &place);
+            (place, None)
+        }
+        (Access::Copy { source, project }, _) => {
+            return change.state.list_in_project(source, project, ProjectUse::Copied);
         }
         _ => return,
     };

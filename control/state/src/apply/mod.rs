@@ -230,6 +230,7 @@ impl State {
         let events = change.events;
         self.forget_deleted(&events);
         self.retire_ids(&events);
+        self.list_foreign_sources(&events);
         self.update_annotations(&events);
         debug_assert!(result.is_ok() || events.is_empty(), "a rejected command has no events");
 

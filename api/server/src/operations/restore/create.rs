@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Command, DepartmentId, Kind, Name, ResourceKey, Subject,
+    Command, DepartmentId, Kind, Name, ProjectId, ResourceKey, Subject,
     annotation::{AnnotationChange, Annotations},
     command::{
         Amend, ChangeResource, CreateArchive, CreateDepartment, CreateImage, CreateKeypair, CreateProject,
@@ -37,6 +37,8 @@ pub(super) struct Creation {
     pub commands: Vec<Command>,
     /// A call for dry runs, whose copy of the state has the commands applied.
     pub trial: Call,
+    /// The images whose data the restored volumes have without a link to them.
+    pub copied: Vec<Subject>,
 }
 
 /// Whether the restore may continue if this record cannot be created. A lack of addresses, or a port in use,
@@ -53,10 +55,13 @@ fn is_optional(record: &SavedRecord) -> bool {
     }
 }
 
-/// Whether the restore brings a project back, or tests a backup. Another project's policy must block neither: a lost
+/// Whether the restore brings a lost project back, or tests a backup. Another project's policy must block neither: a lost
 /// project has no rules that an administrator could tighten first.
 fn is_recovery(run: &Run, selection: &Selection) -> bool {
-    selection.original(selection.root) == Subject::Project(selection.project)
+    let project = Subject::Project(selection.project);
+    let is_lost = run.call.state.name_of(project).is_none()
+        || run.record().is_some_and(|it| it.created.contains(&project));
+    is_lost && selection.original(selection.root) == project
         || run.record().is_some_and(|it| it.work.is_proof())
 }
 
@@ -85,9 +90,28 @@ fn addresses(spec: &Spec) -> Vec<String> {
     all
 }
 
+/// Commits a restore's commands. The `copied` data is listed for its owners once the project exists, and before
+/// its objects, which a later attempt would skip.
+pub(super) async fn commit(
+    run: &mut Run,
+    commands: Vec<Command>,
+    mut copied: Vec<Subject>,
+    project: ProjectId,
+) -> Result<(), Problem> {
+    for command in commands {
+        if !matches!(subject_of(&command), Subject::Project(_) | Subject::Department(_)) {
+            for source in std::mem::take(&mut copied) {
+                run.call.list_copy(source, project).await?;
+            }
+        }
+        run.commit(command).await?;
+    }
+    Ok(())
+}
+
 impl Creation {
     pub fn rehearse(run: &Run, selection: &Selection, loaded: &Loaded) -> Result<Self, Problem> {
-        let mut creation = Self { commands: Vec::new(), trial: run.step() };
+        let mut creation = Self { commands: Vec::new(), trial: run.step(), copied: Vec::new() };
         // Compare the project too, so that an id which another project has taken is refused, not mistaken for
         // an object from an earlier attempt.
         let is_created = |subject| run.call.state.project_of(subject) == Some(selection.project);
@@ -165,7 +189,9 @@ impl Creation {
                 Spec::LoadBalancer(it) => it.may_be_made(&self.trial)?,
                 Spec::Volume(it) if fills => {
                     let (call, project) = (&self.trial, selection.project);
-                    if let Some(id) = it.image.take_if(|id| call.state.usable_image(*id, project).is_err())
+                    let image = it.image.take_if(|id| call.state.usable_image(*id, project).is_err());
+                    self.copied.extend(image.map(Subject::Image));
+                    if let Some(id) = image
                         && let Err(problem) = data_keeps_policy(call, Subject::Image(id), project)
                     {
                         if !is_recovery(run, selection) {

@@ -196,7 +196,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     let selection = Selection::new(run, request, &loaded)?;
     let mut changed = vec![selection.root];
     if run.record().is_some_and(|it| !it.is_published) {
-        let Creation { commands, trial } = Creation::rehearse(run, &selection, &loaded)?;
+        let Creation { commands, trial, mut copied } = Creation::rehearse(run, &selection, &loaded)?;
         let fills = Fills::find(run, &trial, request, &selection, &loaded).await?;
         if request.is_of_project()
             && selection.new.is_empty()
@@ -216,9 +216,8 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
             let value = json!(fills.instants()).to_string();
             run.update(OperationUpdate::Checkpoint { name: INSTANTS.into(), value }).await?;
         }
-        for command in commands {
-            run.commit(command).await?;
-        }
+        copied.extend((request.project != selection.project).then_some(owner));
+        create::commit(run, commands, if is_proof { Vec::new() } else { copied }, selection.project).await?;
         changed.extend(fills.execute(run).await?);
         if !is_proof {
             run.update(OperationUpdate::Publish).await?;

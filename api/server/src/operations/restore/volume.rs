@@ -113,7 +113,7 @@ async fn into_new_volume(
     new: NewVolume,
 ) -> Result<(), Problem> {
     let NewVolume { id, name, project } = new;
-    backup::keeps_policy(&run.call, &saved, project)?;
+    backup::keeps_policy(&run.call, &saved, project).await?;
     if !has_created(run, Unit::Replica(id).subject()) {
         let create = v1::VolumeCreate {
             id: Some(id.to_string()),

@@ -1,0 +1,173 @@
+//! One project's data in another project, which the owner's [outside copies](scp_model::outside) list.
+//!
+//! ```text
+//!  a VM or volume uses another project's image ─▶ listed as used: the owner's policy follows the link to the image
+//!  a snapshot, restore or flattening has no such link ─▶ listed as copied: the holder needs as strict a policy
+//! ```
+//! # Guarantees
+//! - An entry outlasts the image and the volume, so a later restore of their backups is checked too.
+//! - While a copy is listed, neither project's new policy takes effect if the holder's would be the looser one.
+//! - Public data is exempt.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Event, EventKind, Kind, Level, ProjectId, ResourceKey, Subject,
+    outside::{CopyContent, CopyPlace, OutsideCopy, ProjectUse},
+    residency::{DataClass, DataRules, Forbidden},
+    resource::Spec,
+    volume::Flattening,
+};
+
+use crate::{State, approvals::is_as_strict, residency::Part};
+
+/// The owner's first clause for data of this class, unless the holder's rules are as strict.
+fn escaped_clause(class: Option<DataClass>, owner: &DataRules, holder: &DataRules) -> Option<Forbidden> {
+    let clauses = &owner.policy.clauses;
+    let at = clauses.iter().position(|it| it.class <= class.unwrap_or(owner.class()))?;
+    (!is_as_strict(holder, owner))
+        .then(|| Forbidden { clause: at as u64 + 1, sentence: clauses[at].sentence() })
+}
+
+impl State {
+    /// The non-public data of other projects that a copy of `source` brings into `project`. For a whole project or a
+    /// deleted object, the register supplies the owners.
+    fn foreign_parts(&self, source: Subject, project: ProjectId) -> Vec<Part> {
+        let mut parts = self.parts_of_copy(source);
+        if matches!(source, Subject::Project(_)) || self.name_of(source).is_none() {
+            let listed = self.outside_copies().filter(|(_, copy)| {
+                matches!(copy.place, CopyPlace::Project { id, .. }
+                    if source == Subject::Project(id) || copy.content == CopyContent::Object(source))
+            });
+            parts.extend(listed.filter_map(|(_, copy)| {
+                Some(Part { project: copy.project.as_ref()?.0, class: self.class_of_outside(copy) })
+            }));
+        }
+        parts.retain(|it| {
+            it.project != project
+                && it.class != Some(DataClass::Public)
+                && self.tenancy.projects.contains_key(&it.project)
+        });
+        parts
+    }
+
+    /// Whether a copy of `source` in `project` has data of another project.
+    pub fn has_foreign_data(&self, source: Subject, project: ProjectId) -> bool {
+        !self.foreign_parts(source, project).is_empty()
+    }
+
+    /// Finds another project whose policy restricts an object's data, and is stricter than that of `project`. A
+    /// copy in `project` would escape that policy.
+    pub fn stricter_owner(&self, source: Subject, project: ProjectId) -> Option<ProjectId> {
+        let own = self.residency.projects.get(&project).cloned().unwrap_or_default();
+        let own = own.next.as_ref().unwrap_or(&own.rules);
+        let is_stricter = |part: &Part| {
+            let mut all = self.residency.projects.get(&part.project).into_iter().flat_map(|it| it.all());
+            all.any(|rules| escaped_clause(part.class, rules, own).is_some())
+        };
+        self.foreign_parts(source, project).into_iter().find(is_stricter).map(|part| part.project)
+    }
+
+    /// The owner's clause that a copy in another project escapes if `project`, its owner or holder, has these rules.
+    pub(crate) fn copy_escapes(
+        &self,
+        copy: &OutsideCopy,
+        project: ProjectId,
+        rules: &DataRules,
+    ) -> Option<Forbidden> {
+        let CopyPlace::Project { id: holder, usage: ProjectUse::Copied, .. } = copy.place else {
+            return None;
+        };
+        let owner = copy.project.as_ref().filter(|_| self.tenancy.projects.contains_key(&holder))?.0;
+        let in_force = |id: ProjectId| self.residency.projects.get(&id).cloned().unwrap_or_default().rules;
+        let escaped = |of_owner: &DataRules, of_holder: &DataRules| {
+            escaped_clause(self.class_under(copy, of_owner), of_owner, of_holder)
+        };
+        if project == owner {
+            escaped(rules, &in_force(holder))
+        } else if project == holder && !is_as_strict(rules, &in_force(holder)) {
+            escaped(&in_force(owner), rules)
+        } else {
+            None
+        }
+    }
+
+    /// Lists a copy of `source` for each owner of its data but `project`. No owner learns another's names.
+    fn list_for_owners(&mut self, source: Subject, project: ProjectId, place: &CopyPlace) {
+        for part in self.foreign_parts(source, project) {
+            let mut objects = [source].into_iter().chain(self.sources_of(source).into_iter().map(|it| it.0));
+            let own = objects.find(|it| self.project_of(*it) == Some(part.project));
+            self.record_departure(own.unwrap_or(Subject::Project(part.project)), place.clone(), None);
+        }
+    }
+
+    pub(crate) fn list_in_project(&mut self, source: Subject, id: ProjectId, usage: ProjectUse) {
+        let Some(name) = self.name_of(Subject::Project(id)).cloned() else { return };
+        self.list_for_owners(source, id, &CopyPlace::Project { id, name, usage });
+    }
+
+    /// Lists a download for the other projects whose data it contains. A snapshot has the data of its volume.
+    pub(crate) fn list_foreign_export(&mut self, subject: Subject, place: &CopyPlace) {
+        let Some(project) = self.project_of(subject).filter(|_| self.level >= Level::FOURTH) else { return };
+        let volume = match subject {
+            Subject::Image(id) => self.compute.images.get(&id).and_then(|it| it.source),
+            _ => None,
+        };
+        let volume = volume.map(|it| Subject::Resource(ResourceKey { kind: Kind::Volume, id: it.volume }));
+        self.list_for_owners(volume.unwrap_or(subject), project, place);
+    }
+
+    /// The images or the database from which an object has data.
+    fn sources_of(&self, subject: Subject) -> Vec<(Subject, ProjectUse)> {
+        let spec = match subject {
+            Subject::Vm(id) => {
+                let images = self.compute.vms.get(&id).into_iter().flat_map(|vm| vm.spec.images());
+                return images.map(|it| (Subject::Image(it), ProjectUse::Used)).collect();
+            }
+            Subject::Resource(key) => self.resources.get(&key).map(|it| &it.spec),
+            _ => None,
+        };
+        let source = match spec {
+            Some(Spec::Volume(volume)) => {
+                let is_linked = volume.flattening == Flattening::Off;
+                let usage = if is_linked { ProjectUse::Used } else { ProjectUse::Copied };
+                volume.image.map(|it| (Subject::Image(it), usage))
+            }
+            Some(Spec::Database(database)) => database.from.as_ref().map(|from| {
+                (Subject::Resource(ResourceKey { kind: Kind::Database, id: from.of }), ProjectUse::Copied)
+            }),
+            _ => None,
+        };
+        source.into_iter().collect()
+    }
+
+    /// Lists the other projects' data in the objects that a command has created or changed.
+    pub(crate) fn list_foreign_sources(&mut self, events: &[Event]) {
+        if self.level < Level::FOURTH {
+            return;
+        }
+        let mut objects: Vec<Subject> = events.iter().map(|it| it.subject).collect();
+        // An image that is in use can stop being public, and an upgraded city has no entries yet.
+        let concerns_all = |it: &Event| {
+            matches!(
+                it.kind,
+                EventKind::ImageChanged | EventKind::DataClassSet { .. } | EventKind::LevelRaised { .. }
+            )
+        };
+        if events.iter().any(concerns_all) {
+            objects.extend(self.compute.vms.keys().copied().map(Subject::Vm));
+            objects.extend(self.resources.keys().copied().map(Subject::Resource));
+        }
+        let mut found = BTreeSet::new();
+        for object in objects {
+            for (source, usage) in self.sources_of(object) {
+                let projects = self.project_of(source).zip(self.project_of(object));
+                let foreign = projects.filter(|(owner, holder)| owner != holder);
+                found.extend(foreign.map(|(_, holder)| (source, holder, usage)));
+            }
+        }
+        for (source, holder, usage) in found {
+            self.list_in_project(source, holder, usage);
+        }
+    }
+}

@@ -8,9 +8,9 @@
 //! - a replica in sync restarts, because its unverified blocks may then be such later writes;
 //! - any resync is complete, because the source has no unverified block left.
 //!
-//! The only replica in sync stores a [`WitnessRecord`] while a witness is away. From then on its store adds no unverified block
-//! and removes them durably, so the recorded witnesses stay valid under later heads and after restarts. The record is
-//! removed before another replica is resynced.
+//! The replica that continues alone stores a [`WitnessRecord`] before the others become stale. From then on its store adds no
+//! unverified block and removes them durably, so the recorded witnesses stay valid under later heads and after restarts.
+//! The record is removed before another replica is resynced.
 
 use scp_model::{Epoch, NodeId, volume::Mark};
 use scp_store::{NO_WITNESSES, WitnessRecord};
@@ -88,10 +88,21 @@ impl Core {
             && self.is_only_in_sync(node)
     }
 
-    /// The record that the only in-sync replica must store, so that later heads know the witnesses that this
-    /// one has found.
+    /// Whether the replica is in use, and all others are stale or about to be.
+    fn continues_alone(&self, node: NodeId) -> bool {
+        let is_leaving =
+            |it: &Replica| !it.is_connected && (it.evidence.is_superseded || it.evidence.is_away);
+        self.replicas.get(&node).is_some_and(Replica::is_readable)
+            && self
+                .replicas
+                .iter()
+                .all(|(other, it)| *other == node || !Self::is_needed(it) || is_leaving(it))
+    }
+
+    /// The record that a replica must store if it continues alone, so that later heads know the witnesses
+    /// that this head has found.
     pub fn witness_record(&self, node: NodeId) -> Option<WitnessRecord> {
-        let mark = self.requirement.mark.filter(|_| self.is_current(node) && self.is_only_in_sync(node))?;
+        let mark = self.requirement.mark.filter(|_| self.continues_alone(node))?;
         let condition = if self.requirement.has_surviving_guest { MUST_KEEP_RUNNING } else { MAY_RESTART };
         let stale = self.replicas.iter().filter(|(other, it)| **other != node && it.evidence.is_witness);
         let mut record = NO_WITNESSES;
@@ -108,6 +119,8 @@ impl Core {
         for replica in self.replicas.values_mut() {
             if let Role::Copying { comparison, .. } = &mut replica.role {
                 *comparison = Comparison::Due;
+            } else if !replica.is_connected {
+                replica.evidence.needs_comparison = true;
             }
         }
     }

@@ -157,6 +157,8 @@ struct Head {
     unswept: BTreeSet<NodeId>,
     /// Replicas for which recording the witnesses has started on the present connection.
     recorded: BTreeSet<NodeId>,
+    /// See [`Head::delay_opening`].
+    may_open: bool,
     /// The newest configuration from the city.
     order: Option<Box<EnsureHead>>,
     /// The volume's size in bytes, as reported to the guest.
@@ -216,6 +218,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
         damage_listers: tokio::task::JoinSet::new(),
         unswept: BTreeSet::new(),
         recorded: BTreeSet::new(),
+        may_open: false,
         order: None,
         size,
         kept: HashMap::new(),
@@ -480,6 +483,7 @@ impl Head {
     fn tell(&mut self) {
         let (mut sync, missing_mib): (HeadSync, u64) = (self.core.sync(), self.core.missing_bytes() >> 20);
         sync.size_mib = *self.size.borrow() >> 20;
+        self.delay_opening(&mut sync);
         let (mark, since) = self.reported;
         if sync.mark > mark && (sync.mark.epoch > mark.epoch || since.elapsed() >= REPORT_INTERVAL) {
             self.reported = (sync.mark, Instant::now());

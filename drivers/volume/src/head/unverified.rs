@@ -2,8 +2,8 @@
 //! verified, or else accepted.
 //!
 //! A replica refuses to read such a block, for the guest and for a resync alike. The head then settles it, and repeats the
-//! request. All others are settled before a resync compares the replica, or as soon as all witnesses are connected. While one
-//! is away, the replica stores a record of them for later heads.
+//! request. All others are settled before a resync compares the replica, or as soon as all witnesses are connected. The head
+//! reports no witness as lost until the replica has stored a record of them, so later heads can continue after any interruption.
 //!
 //! Nothing is locked: a write makes its block verified, and a replica replaces only unverified ones. All requests use the
 //! connections that the core had when it named the witnesses, so none reaches a replica that has restarted since.
@@ -16,12 +16,9 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use scp_model::NodeId;
+use scp_model::{NodeId, fact::HeadSync};
 use scp_store::{BLOCK_BYTES, NO_WITNESSES, REGION_BYTES, WitnessRecord};
-use tokio::sync::{
-    mpsc::{UnboundedSender, WeakUnboundedSender},
-    oneshot,
-};
+use tokio::sync::{mpsc::WeakUnboundedSender, oneshot};
 
 use super::{
     Event, Head,
@@ -37,6 +34,8 @@ const REPLACED_MAX: usize = 32;
 /// Pause after a connection has broken, during which the head learns of it.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SWEEP_PAUSE: Duration = Duration::from_secs(5);
+/// Interval of the flushes by which the link notices a lost server during a long step.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) enum Progress {
     /// The replica has answered [`UNVERIFIED`](crate::core::UNVERIFIED).
@@ -51,7 +50,9 @@ pub(super) enum Progress {
     },
     /// The replica has recovered all its regions, and has unverified blocks.
     Recovered(NodeId),
-    SweepFailed(NodeId),
+    /// The replica's unverified blocks are settled, or their witnesses are recorded.
+    Secured(Connection),
+    SweepFailed(Connection),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -78,6 +79,19 @@ impl Connection {
         let request = Sent { ticket, kind, range, bytes, mark: None, caller: Some(caller) };
         self.sender.upgrade().and_then(|sender| sender.send(request).ok()).ok_or(Failure::Disconnected)?;
         answer.await.map_err(|_| Failure::Disconnected)?.map_err(Failure::Refused)
+    }
+
+    fn is_open(&self) -> bool {
+        self.sender.upgrade().is_some()
+    }
+
+    async fn until_broken(&self) -> Failure {
+        loop {
+            tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+            if let Err(failure) = self.call(Kind::Flush, 0, 0, Bytes::new()).await {
+                return failure;
+            }
+        }
     }
 
     async fn entries(&self, range: Range) -> Result<Vec<u64>, Failure> {
@@ -224,7 +238,11 @@ impl Head {
                 (Some(sender), Ok(()) | Err(Failure::Disconnected)) => drop(sender.send(request)),
             },
             Progress::Recovered(node) => self.record_witnesses(node),
-            Progress::SweepFailed(node) => {
+            Progress::Secured(replica) => self.may_open |= replica.is_open(),
+            Progress::SweepFailed(replica) => {
+                // A replica that cannot store the record, as on a full disk, must not keep the volume closed.
+                self.may_open |= replica.is_open();
+                let node = replica.node;
                 self.recorded.remove(&node);
                 self.unswept.extend(self.senders.contains_key(&node).then_some(node))
             }
@@ -234,19 +252,34 @@ impl Head {
     /// Starts resolving the unverified blocks of each newly connected in-sync replica, once its witnesses are
     /// connected. Until then, the replica records who they are.
     pub(super) fn sweep(&mut self) {
-        let current: Vec<NodeId> =
-            self.unswept.iter().copied().filter(|node| self.core.is_current(*node)).collect();
-        for node in current {
-            let Some((link, _)) = self.links.get(&node) else { continue };
-            if self.core.witnesses(node).are_all {
+        for node in self.unswept.clone() {
+            let is_due = self.core.is_current(node) && self.core.witnesses(node).are_all;
+            if !is_due && (self.recorded.contains(&node) || self.core.witness_record(node).is_none()) {
+                continue;
+            }
+            let link = self.links.get(&node).map(|(link, _)| link.clone());
+            let Some((link, settlement)) = link.zip(self.settlement(node)) else { continue };
+            if is_due {
                 self.unswept.remove(&node);
-                let Some(settlement) = self.settlement(node) else { continue };
-                let link = link.clone();
-                self.spawn_step(node, async move { settlement.sweep(&link).await });
-            } else if self.core.witness_record(node).is_some() && self.recorded.insert(node) {
-                self.spawn_step(node, recover(link.clone(), self.events.clone()));
+                self.spawn_step(settlement.replica.clone(), async move {
+                    settlement.sweep(&link).await?;
+                    Ok(Progress::Secured(settlement.replica))
+                });
+            } else {
+                self.recorded.insert(node);
+                self.spawn_step(settlement.replica.clone(), recover(link, settlement.replica));
             }
         }
+    }
+
+    /// Keeps the volume closed and the witnesses in sync until these are recorded, because a later head
+    /// could not know them otherwise.
+    pub(super) fn delay_opening(&mut self, sync: &mut HeadSync) {
+        if !self.may_open && self.senders.keys().any(|node| self.core.witness_record(*node).is_some()) {
+            sync.is_ready = false;
+            sync.lost.clear();
+        }
+        self.may_open |= sync.is_ready;
     }
 
     fn record_witnesses(&mut self, node: NodeId) {
@@ -255,31 +288,39 @@ impl Head {
             return;
         };
         self.core.require_comparisons();
-        self.spawn_step(node, async move { settlement.record(witnesses).await });
+        self.spawn_step(settlement.replica.clone(), async move {
+            settlement.record(witnesses).await?;
+            Ok(Progress::Secured(settlement.replica))
+        });
     }
 
-    fn spawn_step(&self, node: NodeId, step: impl Future<Output = io::Result<()>> + Send + 'static) {
+    fn spawn_step(
+        &self,
+        replica: Connection,
+        step: impl Future<Output = io::Result<Progress>> + Send + 'static,
+    ) {
         let events = self.events.clone();
         tokio::spawn(async move {
-            if let Err(error) = step.await {
-                tracing::debug!(%node, %error, "unverified blocks are settled later");
+            let result = tokio::select! {
+                result = step => result,
+                failure = replica.until_broken() => Err(io::Error::other(failure)),
+            };
+            if let Err(error) = &result {
+                tracing::debug!(node = %replica.node, %error, "unverified blocks are settled later");
                 tokio::time::sleep(SWEEP_PAUSE).await;
-                drop(events.send(Event::Unverified(Progress::SweepFailed(node))));
             }
+            drop(events.send(Event::Unverified(result.unwrap_or(Progress::SweepFailed(replica)))));
         });
     }
 }
 
 /// Makes a replica recover all its regions. That can take longer than a request on the guest's connection
 /// may.
-async fn recover(link: Link, events: UnboundedSender<Event>) -> io::Result<()> {
-    let Some(mut lister) = link.checksums().await? else { return Ok(()) };
+async fn recover(link: Link, replica: Connection) -> io::Result<Progress> {
+    let Some(mut lister) = link.checksums().await? else { return Ok(Progress::Secured(replica)) };
     let mut offset = 0;
     while let Some(from) = lister.next_unverified_region(offset).await? {
         offset = from + REGION_BYTES;
     }
-    if offset > 0 {
-        drop(events.send(Event::Unverified(Progress::Recovered(link.node))));
-    }
-    Ok(())
+    Ok(if offset > 0 { Progress::Recovered(link.node) } else { Progress::Secured(replica) })
 }

@@ -185,6 +185,7 @@ impl Mirror {
         self.order_head(|_| ()).await;
         eventually(async || self.sync().await.lost.len() == 1).await;
         let stale = usize::from(self.sync().await.lost.contains(&self.nodes[1].config.me));
+        assert!(up.contains(&1) || self.has_recorded_witnesses(), "a second crash would lose the witness");
         self.set_in_sync(stale, false).await;
         eventually(async || self.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
         stale

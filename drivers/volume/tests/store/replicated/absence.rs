@@ -17,7 +17,7 @@ use crate::{VOLUME, eventually};
 const SEEN: &str = "read -P 0 -s 808 -l 1 8k 4k";
 
 impl Mirror {
-    fn has_recorded_witnesses(&self) -> bool {
+    pub(super) fn has_recorded_witnesses(&self) -> bool {
         let file = fs::File::open(self.path(0)).expect("a replica");
         Header::read(&file).expect("a header").witnesses != NO_WITNESSES
     }
@@ -29,7 +29,6 @@ impl Mirror {
         [100, 5000, 9000].into_iter().for_each(|offset| mirror.flip(0, offset));
         assert_eq!(mirror.open_after_crash(&[0]).await, 1);
         mirror.hosted().await;
-        eventually(async || mirror.has_recorded_witnesses()).await;
         assert!(mirror.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", SEEN]));
         mirror
     }

@@ -121,20 +121,25 @@ fn a_later_head_awaits_a_recorded_witness_unless_the_source_has_lost_data() {
 
 #[test]
 fn no_replica_is_resynced_without_a_comparison_once_witnesses_are_recorded() {
-    for is_recorded in [false, true] {
+    for recorded_at_revision in [None, Some(1), Some(2)] {
         // After a graceful close, the peer lacks only what this head writes.
         let mut core = Core::new(SOURCE);
         core.order(&Order { opened_as: Contents::Equal, ..order(1, true) });
         core.offered(SOURCE, proof(9, Restarted));
-        assert_eq!(core.witness_record(SOURCE), None);
+        assert!(core.witness_record(SOURCE).is_some());
+        if recorded_at_revision == Some(1) {
+            core.require_comparisons();
+        }
         core.order(&order(2, false));
         answer_all(&mut core);
-        assert!(core.witness_record(SOURCE).is_some());
-        if is_recorded {
+        if recorded_at_revision == Some(2) {
             core.require_comparisons();
         }
         core.offered(PEER, proof(9, Restarted));
-        assert_eq!(core.actions().contains(&Action::Compare { node: PEER, with: SOURCE }), is_recorded);
+        assert_eq!(
+            core.actions().contains(&Action::Compare { node: PEER, with: SOURCE }),
+            recorded_at_revision.is_some()
+        );
     }
 }
 

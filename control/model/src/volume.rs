@@ -333,6 +333,9 @@ pub struct ReplicaStorage {
     /// How much of the data a running conversion has copied.
     #[serde(default, with = "Since::<4>")]
     pub converted_percent: u8,
+    /// A crash has left blocks that a head must verify before snapshots, backups and conversions may copy them.
+    #[serde(default, with = "Since::<4>")]
+    pub is_unsettled: bool,
 }
 
 /// What is known about the contents of the in-sync replicas.

@@ -11,7 +11,7 @@
 //!
 //! This applies to qcow2. A replica in the platform's format does the same within its process, and its head stays connected.
 
-use std::{fs, io, path::PathBuf, process::Command};
+use std::{fs, io, path::PathBuf, process::Command, time::Duration};
 
 use scp_host::{file::ignore_missing, program::blocking};
 use scp_model::ResourceId;
@@ -33,6 +33,8 @@ pub const EXPORT: &str = "frozen";
 pub(crate) const EXPORT_WITH_DIGESTS: &str = "frozen/digests";
 const FILTER: &str = "filter";
 const SAVED: &str = "saved";
+/// How long a reader waits for unverified blocks to be settled: less than the timeout of a control request.
+const SETTLED_WITHIN: Duration = Duration::from_secs(15);
 
 async fn has(monitor: &mut Monitor, node: &str) -> io::Result<bool> {
     let nodes = monitor.order("query-named-block-nodes", json!({ "flat": true })).await?;
@@ -55,6 +57,8 @@ fn saved_file(paths: &Paths, volume: ResourceId) -> io::Result<PathBuf> {
 
 /// Exports the replica's current contents under [`EXPORT`], until [`thaw`].
 pub async fn freeze(paths: &Paths, volume: ResourceId) -> io::Result<()> {
+    // Older processes lack this request, and the freeze itself refuses an unsettled replica.
+    let _ = native::request(paths, volume, Request::AwaitSettled(SETTLED_WITHIN)).await;
     let _turn = Turn::take(paths, volume).await?;
     if native::is_serving(paths, volume) {
         thaw(paths, volume).await?;

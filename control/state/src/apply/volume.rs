@@ -349,7 +349,8 @@ impl Change<'_> {
         if (before.damaged_blocks > 0) != (storage.damaged_blocks > 0) {
             status.revision = self.index;
             self.settle_head(id);
-        } else if before.is_standalone != storage.is_standalone {
+        } else if before.is_standalone != storage.is_standalone || before.is_unsettled != storage.is_unsettled
+        {
             self.settle_head(id);
         }
     }
@@ -401,7 +402,7 @@ fn note_closed(status: &mut VolumeStatus) {
 }
 
 /// The node for a volume's head: that of the restore's runner, of the VM, or of the server of the share or
-/// export. Otherwise a head exists only while a replica needs a resync or repair, a flattened volume needs a
+/// export. Otherwise a head exists only while a replica needs a resync, repair or verification, a flattened volume needs a
 /// flush mark, or a revert is in progress.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
@@ -430,6 +431,7 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     let is_damaged = |node: NodeId| status.replicas[&node].storage.damaged_blocks > 0;
     let can_repair = state.openable(status).count() > 1 && state.openable(status).any(is_damaged);
     let has_work = can_repair
+        || state.openable(status).any(|node| status.replicas[&node].storage.is_unsettled)
         || status.reverting.is_some()
         || state.has_copied_image(id)
         || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));

@@ -56,6 +56,8 @@ pub(crate) enum Request {
     /// Must be sent under the replica's lock.
     TakeSnapshot(SnapshotTag),
     KeepSnapshots(Wanted),
+    /// Waits at most this long for a head to settle the unverified blocks. The head needs the replica's lock.
+    AwaitSettled(Duration),
 }
 
 pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<Option<Opening>> {
@@ -111,7 +113,11 @@ pub(super) async fn serve(listener: UnixListener, daemon: Rc<Daemon>) {
 
 impl Daemon {
     async fn execute(&self, request: Request) -> io::Result<Option<Opening>> {
+        if matches!(request, Request::Freeze { .. } | Request::TakeSnapshot(_) | Request::NextRound) {
+            self.ensure_settled(Duration::ZERO).await?;
+        }
         match request {
+            Request::AwaitSettled(within) => self.ensure_settled(within).await?,
             Request::Open { .. } => return Err(io::Error::other("the replica is open already")),
             Request::Serve(head) => self.serve(head).await?,
             Request::Grow { size_bytes } => self.store().grow(size_bytes).await?,

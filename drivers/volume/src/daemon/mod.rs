@@ -13,6 +13,7 @@ pub(crate) mod control;
 pub(crate) mod direct;
 mod image;
 mod serve;
+mod settlement;
 pub(crate) mod snapshots;
 mod upkeep;
 
@@ -88,6 +89,7 @@ struct Daemon {
     cuts: watch::Sender<u64>,
     /// Requests of heads that have started and not completed.
     in_flight: watch::Sender<usize>,
+    settlement: settlement::Activity,
     check_requested: Notify,
     wanted: RefCell<Option<snapshots::Wanted>>,
     wanted_arrived: Notify,
@@ -214,6 +216,7 @@ impl Daemon {
             newest_head: Cell::new(Epoch(0)),
             cuts: watch::Sender::new(0),
             in_flight: watch::Sender::new(0),
+            settlement: settlement::Activity::default(),
             check_requested: Notify::new(),
             wanted: RefCell::new(None),
             wanted_arrived: Notify::new(),

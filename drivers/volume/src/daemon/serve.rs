@@ -221,6 +221,9 @@ impl Connection {
         });
         spawn_local(async move {
             let result = connection.execute(request, payload).await;
+            if matches!(connection.session.offer.export, Export::Head(_)) {
+                connection.daemon.settlement.record(request.kind);
+            }
             connection.daemon.in_flight.send_if_modified(|count| {
                 *count -= weight;
                 *count == 0

@@ -67,6 +67,7 @@ impl Daemon {
     pub(super) async fn publish(&self) -> io::Result<()> {
         // The count is published even if the list cannot be read.
         let damaged_offsets = self.store().damage(0, LISTED_MAX).await.unwrap_or_default();
+        let is_unsettled = matches!(self.is_settled().await, Ok(Some(false)));
         let (store, header) = (self.store(), self.store().header());
         let image = self.image.as_ref();
         let storage = ReplicaStorage {
@@ -76,6 +77,7 @@ impl Daemon {
             checked: header.scrub.completed,
             is_standalone: header.image_bytes == 0,
             converted_percent: 0,
+            is_unsettled,
         };
         let file = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
         let snapshots = self.replica.snapshots();

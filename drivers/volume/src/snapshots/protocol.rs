@@ -16,6 +16,7 @@ use crate::{
     copy::Turn,
     daemon::control::Request,
     gate::{self, Stream},
+    head::HOLD_MAX,
     native::{self, Status},
     nbd::pipeline::REPLY_TIMEOUT,
 };
@@ -88,6 +89,8 @@ async fn lock(paths: &Paths, volume: ResourceId) -> io::Result<Turn> {
 }
 
 pub(crate) async fn take(paths: &Paths, volume: ResourceId, tag: SnapshotTag) -> io::Result<()> {
+    // Older processes lack this request, and the next one refuses an unsettled replica.
+    let _ = native::request(paths, volume, Request::AwaitSettled(HOLD_MAX / 2)).await;
     let _turn = lock(paths, volume).await?;
     native::request(paths, volume, Request::TakeSnapshot(tag)).await
 }

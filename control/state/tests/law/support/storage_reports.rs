@@ -105,6 +105,7 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
             let storage = scp_model::volume::ReplicaStorage {
                 format: Some(scp_model::volume::ReplicaFormat::Plain),
                 damaged_blocks: line.number("damaged").unwrap_or(0),
+                is_unsettled: line.setting("unsettled").is_some(),
                 is_standalone: line.setting("standalone").is_some(),
                 converted_percent: line.number("converted").unwrap_or(0).try_into().expect("a percentage"),
                 ..Default::default()

@@ -186,3 +186,20 @@ async fn a_large_trim_and_a_complete_overwrite_keep_the_snapshots() {
     let rest: Vec<bytes::Bytes> = source.into_contents_from((1 << 20) - 1).1.try_collect().await.unwrap();
     assert_eq!(rest.concat()[..2], [1, 2]);
 }
+
+#[tokio::test]
+async fn a_backup_after_a_power_cut_waits_until_damage_is_replaced() {
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    mirror.write_and_cut_power().await;
+    mirror.flip(0, 100);
+    mirror.order_replica(0, StorageOrder::default()).await;
+    eventually(async || mirror.file(0).await.storage.is_unsettled).await;
+    let (driver, from) = (mirror.nodes[0].driver.clone(), mirror.address(0));
+    let backup = eventually(async || {
+        let Ok(frozen) = driver.freeze(LINEAGE, from).await else { return false };
+        assert!(frozen.read(0, 4096).await.unwrap() == vec![1_u8; 4096]);
+        true
+    });
+    tokio::join!(backup, mirror.open_after_crash(&[0, 1]));
+    eventually(async || !mirror.file(0).await.storage.is_unsettled).await;
+}

@@ -1,0 +1,65 @@
+//! Keeps snapshots, backups and conversions from copying unverified blocks that another replica could still correct.
+//!
+//! Only a head can consult the witnesses, so the replica reports that it is *unsettled*, and the city grants it a head. Blocks
+//! that this head leaves unverified have no reachable witness. They are copied as a guest would read them, because otherwise
+//! a volume could not be backed up while it is on one disk.
+
+use std::{cell::Cell, io, time::Duration};
+
+use tokio::time::{Instant, sleep};
+
+use super::Daemon;
+use crate::nbd::Kind;
+
+/// A head that has not worked on unverified blocks for this long has settled all that it can. It retries
+/// sooner after a failure.
+const QUIET_AFTER: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+pub(super) struct Activity {
+    /// When a head opened the replica, or last worked on its unverified blocks.
+    last_at: Cell<Option<Instant>>,
+    /// No block is unverified, which lasts until the next crash.
+    is_complete: Cell<bool>,
+}
+
+impl Activity {
+    /// Records a head's completed request.
+    pub(super) fn record(&self, kind: Kind) {
+        let opens = kind == Kind::Flush && self.last_at.get().is_none();
+        if opens
+            || matches!(kind, Kind::UnverifiedRegions | Kind::Entries | Kind::Replace | Kind::RecordWitnesses)
+        {
+            self.last_at.set(Some(Instant::now()));
+        }
+    }
+}
+
+impl Daemon {
+    /// Returns `None` until recovery has ended.
+    pub(super) async fn is_settled(&self) -> io::Result<Option<bool>> {
+        let Activity { last_at, is_complete } = &self.settlement;
+        if self.store().recover(0).await? > 0 {
+            return Ok(None);
+        }
+        if is_complete.get() || last_at.get().is_some_and(|at| at.elapsed() >= QUIET_AFTER) {
+            return Ok(Some(true));
+        }
+        is_complete.set(self.store().unverified_regions(0, 1).await?.is_empty());
+        Ok(Some(is_complete.get()))
+    }
+
+    pub(super) async fn ensure_settled(&self, within: Duration) -> io::Result<()> {
+        let started = Instant::now();
+        while self.is_settled().await? != Some(true) {
+            if started.elapsed() >= within {
+                return Err(io::Error::other(
+                    "the volume has not been verified since a crash; try again in a minute, and if that fails too, start a VM with it",
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}

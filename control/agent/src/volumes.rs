@@ -57,8 +57,7 @@ impl Round<'_> {
         let storage = self.storage_order(id, volume, status);
         let mut file = fact.filter(|fact| fact.is_running).map(|fact| fact.file);
         if let Some(file) = file.as_mut().filter(|_| self.state.level < Level::FOURTH) {
-            file.storage.converted_percent = 0;
-            file.storage.is_unsettled = false;
+            (file.storage.converted_percent, file.storage.is_unsettled) = (0, false);
         }
         if let Some(storage) = file.map(|file| file.storage).filter(|it| *it != replica.storage)
             && storage.format.is_some()

@@ -116,8 +116,7 @@ impl MountShare {
                     lchown(new, Some(metadata.uid()), Some(metadata.gid()))?;
                 }
             } else if metadata.is_file() {
-                let mut file =
-                    File::options().write(true).create_new(true).mode(metadata.mode() & 0o755).open(new)?;
+                let mut file = create(&new, metadata.mode() & 0o755)?;
                 io::copy(&mut File::open(entry.path())?, &mut file)?;
                 share.give(&file);
                 self.finish(&file, &metadata)?;
@@ -152,10 +151,33 @@ impl MountShare {
     }
 }
 
+/// Creates a file, and never opens an existing one. A share's takeover can report that the new file exists.
+fn create(path: &Path, mode: u32) -> io::Result<File> {
+    let open = || File::options().write(true).create_new(true).mode(mode).open(path);
+    match open() {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => remove_any(path).and_then(|()| open()),
+        opened => opened,
+    }
+}
+
 /// Syncs a file. A file system whose operations are all synchronous may not implement the call.
 fn sync(file: &File) -> io::Result<()> {
     match rustix::fs::fsync(file) {
         Ok(()) | Err(Errno::INVAL | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seeded_file_replaces_an_entry_and_follows_no_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, target] = ["file", "target"].map(|name| dir.path().join(name));
+        symlink(&target, &path).unwrap();
+        create(&path, 0o644).unwrap();
+        assert!(path.is_file() && !target.exists());
     }
 }

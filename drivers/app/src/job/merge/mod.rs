@@ -173,7 +173,7 @@ impl Merge<'_> {
             Err(refusal) => return Ok(refusal),
         };
         write_json(&self.tree.join(STAGING).join(FILE_LIST), &ready.files)?;
-        fs::create_dir(self.tree.join(STAGED))?;
+        fs::create_dir_all(self.tree.join(STAGED))?;
         fs::rename(self.tree.join(STAGING), self.staged())?;
         Ok(Report { notes: vec![format!("{} files are staged", ready.copies.len())], refusal: None })
     }
@@ -234,7 +234,8 @@ impl Merge<'_> {
             return Ok(Err(refusal(&steps)));
         }
         remove_any(&staging)?;
-        fs::create_dir(&staging)?;
+        // A share's takeover can make `create_dir` report that its own directory exists.
+        fs::create_dir_all(&staging)?;
         let needs_copy = |it: &&Step| matches!(it.action, Action::Replace | Action::Displace | Action::Keep);
         let needed: std::collections::BTreeSet<&StoredPath> =
             steps.iter().filter(needs_copy).map(|it| &it.path).collect();

@@ -12,7 +12,7 @@
 //! that are derived after it also depend on its secret, which no earlier code opens.
 //! See [decision 52](../../../docs/decisions/0052-the-city-secret-is-dealt-in-shares.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +89,8 @@ pub struct CityKeys {
     /// The objects that keep an old key, each with the rotation of that key. An entry never changes, and outlives
     /// its object, whose files may still be read.
     pub pinned: BTreeMap<ResourceId, u64>,
+    /// The [folders](folder_id) of deleted schedules. The next rotation pins them, because a later schedule may use them.
+    pub left_folders: BTreeSet<ResourceId>,
 }
 
 impl CityKeys {
@@ -109,6 +111,11 @@ impl CityKeys {
 
     pub fn rotation_of(&self, object: ResourceId) -> u64 {
         self.pinned.get(&object).copied().unwrap_or_else(|| self.rotation())
+    }
+
+    /// Whether an earlier state has the key of a schedule's folder, in the clear or under a replaced recovery code.
+    pub fn is_old_folder(&self, repository: Digest) -> bool {
+        self.pinned.contains_key(&folder_id(repository))
     }
 
     /// The generations whose secrets the next dealing must carry.

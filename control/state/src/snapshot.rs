@@ -207,6 +207,7 @@ fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
         .chain(projects)
         .chain(keys.rotations.iter().map(|(rotation, at)| RowOf::Rotation(*rotation, *at)))
         .chain(keys.pinned.iter().map(|(id, rotation)| RowOf::PinnedKey(*id, *rotation)))
+        .chain(keys.left_folders.iter().copied().map(RowOf::LeftFolder))
 }
 
 fn eviction_row(eviction: &Eviction) -> RowOf<'_> {
@@ -339,7 +340,7 @@ fn append<T: Clone>(list: &mut imbl::Vector<T>, row: T) -> bool {
 
 /// Inserts a row, and returns whether it was new.
 fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
-    let new = match row {
+    Ok(match row {
         Row::Head(head) => insert_head(state, head),
         Row::Level(level) => {
             std::mem::replace(&mut state.level, level) == Level::FIRST && level > Level::FIRST
@@ -402,11 +403,11 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),
         Row::Rotation(it, at) => Arc::make_mut(&mut state.keys).rotations.insert(it, at).is_none(),
         Row::PinnedKey(id, it) => Arc::make_mut(&mut state.keys).pinned.insert(id, it).is_none(),
+        Row::LeftFolder(id) => Arc::make_mut(&mut state.keys).left_folders.insert(id),
         Row::Request(request, answer) => state.requests.remember(request, answer),
         Row::Event(event) => append(&mut state.events, event),
         Row::End { .. } => return Err(inconsistent("its end is not at its end")),
-    };
-    Ok(new)
+    })
 }
 
 impl State {

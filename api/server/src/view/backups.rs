@@ -1,6 +1,6 @@
-//! Warnings about volumes with missing backups.
+//! Warnings about volumes with missing backups, and about schedules with an old key.
 
-use scp_model::backup::BackupSchedule;
+use scp_model::{backup::BackupSchedule, message};
 use scp_state::State;
 
 use super::Names;
@@ -33,5 +33,13 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         let schedule = names.of(&resource.name, resource.id);
         let remedy = format!("Fix that, then: scpctl backup run {schedule}");
         out.add("backup_missing", message, remedy).about(volume.id);
+    }
+    let exposed = state
+        .each::<BackupSchedule>()
+        .filter(|(_, it)| state.keys.rotation() > 0 && state.keys.is_old_folder(it.repository));
+    for (resource, _) in exposed.take(WARNINGS_EACH) {
+        let message = message::schedule_has_old_key(names.of(&resource.name, resource.id));
+        out.add_coded("backup_schedule_old_key", &message, &message::schedule_new_folder().english())
+            .about(resource.id);
     }
 }

@@ -5,7 +5,6 @@ use scp_model::{
     app::settings::without_login,
     backup::BackupSchedule,
     database::{Database, Encryption},
-    keys::folder_id,
     message,
     resource::Resource,
     tenancy::City,
@@ -188,8 +187,7 @@ fn data_with_old_keys(state: &State) -> Vec<v1::ExposureStep> {
     let keys = &state.keys;
     let targets = state.backups.targets.iter().filter(|(_, it)| it.access.rotation < keys.rotation());
     let targets: Vec<String> = targets.map(|it| it.0.to_string()).collect();
-    let schedules =
-        state.each::<BackupSchedule>().filter(|(_, it)| keys.pinned.contains_key(&folder_id(it.repository)));
+    let schedules = state.each::<BackupSchedule>().filter(|(_, it)| keys.is_old_folder(it.repository));
     let schedules: Vec<String> = schedules.map(|it| name(state, it.0)).collect();
     let converted = state.each::<Database>().filter(|(resource, it)| {
         matches!(it.encryption, Encryption::Converted | Encryption::Wrapped(_))

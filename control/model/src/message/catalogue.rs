@@ -106,6 +106,8 @@ catalogue! {
     target_added_already(target) = "this location is already the target {target}";
     accept_old_key(target) = "continue the backups to {target}, although a replaced recovery code opens them";
     old_keys_remain() = "a replaced recovery code still opens some data: scpctl encryption exposure";
+    schedule_has_old_key(name) = "a replaced recovery code opens the backups of the schedule {name}, also future ones";
+    schedule_new_folder() = "Replace the schedule with one to an empty folder: scpctl backup schedule --help";
     target_has_old_key(target) = "backups to {target} have stopped, because a replaced recovery code would open them. Add a target in an empty location, or, if nobody else has that code: scpctl backup target set {target} --accept-old-key";
     target_paused(target) = "{target} is paused: scpctl backup target set {target} --resume";
     recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";

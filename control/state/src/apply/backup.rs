@@ -1,8 +1,8 @@
 //! Tracks which servers hold a volume's data because they wrote its backups.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
-use scp_model::{NodeId, ResourceId, backup::BackupSchedule, holding::Holding};
+use scp_model::{Level, NodeId, ResourceId, backup::BackupSchedule, holding::Holding, keys::folder_id};
 
 use super::Change;
 
@@ -12,6 +12,9 @@ impl Change<'_> {
     pub(super) fn settle_backups(&mut self, before: &BackupSchedule, now: Option<&BackupSchedule>) {
         if now.is_none() {
             self.state.leave_folder(before);
+            if self.state.level >= Level::FOURTH {
+                Arc::make_mut(&mut self.state.keys).left_folders.insert(folder_id(before.repository));
+            }
         }
         for (volume, known) in now.into_iter().flat_map(|now| &now.volumes) {
             // The server that wrote the backup may have been removed since.

@@ -56,8 +56,9 @@ impl Effect for DealSecret {
         let old_code = before.map(|it| it.recovery_key);
         if change.state.level >= Level::FOURTH && old_code != Some(self.dealing.recovery_key) {
             // The first code also finds folders with old keys: earlier states have those in the clear.
+            let left = std::mem::take(&mut Arc::make_mut(&mut change.state.keys).left_folders);
             let schedules = change.state.each::<BackupSchedule>();
-            let folders = schedules.map(|(_, it)| folder_id(it.repository)).collect();
+            let folders = schedules.map(|(_, it)| folder_id(it.repository)).chain(left).collect();
             change.pin_keys(folders);
             if old_code.is_some() {
                 change.rotate_keys(self.dealing.generation);

@@ -104,6 +104,7 @@ pub(super) enum Row {
     Backups(Box<BackupRow>),
     Rotation(u64, Timestamp),
     PinnedKey(ResourceId, u64),
+    LeftFolder(ResourceId),
 }
 
 /// The eviction of a VM, in the format of the first level.
@@ -181,6 +182,7 @@ pub(super) enum RowOf<'a> {
     Backups(Box<BackupRow>),
     Rotation(u64, Timestamp),
     PinnedKey(ResourceId, u64),
+    LeftFolder(ResourceId),
 }
 
 /// The parts of the state that exist only once.

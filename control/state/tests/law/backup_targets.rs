@@ -267,3 +267,16 @@ fn a_rotation_changes_only_the_keys_of_later_objects() {
     assert_eq!(ids.map(|it| world.state.keys.rotation_of(it)), [0, 2, 4, 4]);
     assert!(State::from_bytes(&world.state.to_bytes()).expect("it is read") == world.state);
 }
+
+#[test]
+fn a_rotation_also_marks_the_folder_of_a_deleted_schedule() {
+    let (mut world, folder) = (city(), scp_model::Digest([8; 32]));
+    must(
+        &mut world,
+        "create backup_schedule nightly volume=scans wrapped=yes\n delete backup_schedule nightly",
+    );
+    assert!(!world.state.keys.is_old_folder(folder));
+    assert!(State::from_bytes(&world.state.to_bytes()).expect("it is read") == world.state);
+    must(&mut world, "recovery-key y replaces=x\n deal 2 holders=a code=y");
+    assert!(world.state.keys.is_old_folder(folder));
+}

@@ -43,6 +43,8 @@ use crate::{
 
 /// Name of the scratch directory in the data directory.
 const SCRATCH: &str = "rebuild";
+const STOPPED: &str = "backups to this target stopped when the recovery code was replaced. If the lost city got another \
+                       target afterwards, that target has newer data: rebuild from it instead";
 
 pub struct FoundState {
     /// The state, prepared for the recovery from `target`.
@@ -109,6 +111,7 @@ pub async fn read(
     let (name, mut access) = known
         .map(|(name, it)| (name.clone(), it.access.clone()))
         .context("the repositories `city` and `recovery` belong to different targets")?;
+    search.warnings.extend(state.old_key_hold(&name).map(|_| STOPPED.to_owned()));
     if request.address.is_some() {
         let custody = Custody::new(temporary.path().to_owned());
         custody.unlock_with_code(&state.keys, &search.code.seed())?;

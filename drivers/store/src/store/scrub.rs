@@ -14,6 +14,10 @@ use crate::{
 };
 
 impl Store {
+    /// Added to the offset for [`Self::checksum`] by a caller that has consulted the witnesses. A lost checksum is then
+    /// returned as a value that no block matches. Release 0.3 neither sets nor reads this flag.
+    pub const OR_LOST: u64 = 1;
+
     /// Verifies the next written blocks from `offset` on, at most 1 MiB. Returns the offset at which to continue, and how many
     /// bytes were read. A pass from offset 0 also verifies and repairs all metadata.
     pub async fn scrub(&self, offset: u64) -> io::Result<(u64, u64)> {
@@ -66,12 +70,12 @@ impl Store {
         self.blocks(&(offset..offset.saturating_add(1)))
     }
 
-    /// The checksum that a block should have, for [`Self::expect`] on another replica. A lost checksum is returned as a
-    /// value that no block matches, so the caller must consult the witnesses first.
+    /// The checksum that a block should have, for [`Self::expect`] on another replica. Fails if that is not known,
+    /// except with [`Self::OR_LOST`].
     pub async fn checksum(&self, offset: u64) -> io::Result<u64> {
         let block = self.block_at(offset)?;
         let entry = self.region_of(block.start).await?.get(&block)[0];
-        if entry.is_data() || entry.is_lost() {
+        if entry.is_data() || entry.is_lost() && offset % BLOCK_BYTES == Self::OR_LOST {
             Ok(entry.intact().0)
         } else {
             Err(damage("the block has no checksum"))

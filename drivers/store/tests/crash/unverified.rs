@@ -281,6 +281,8 @@ fn a_block_that_recovery_cannot_read_is_replaceable_until_a_part_of_it_is_writte
         store.write(10 * BLOCK, filled(2, 512)).await.unwrap();
         let store = shape.open(disk.after_power_cut(0)).await.unwrap();
         assert_eq!(lost_at_crash(0, &store.entries(0, BLOCKS as usize).await.unwrap()), [9 * BLOCK]);
+        assert!(store.checksum(9 * BLOCK).await.is_err(), "a head of 0.3 would damage the witness's block");
+        store.checksum(9 * BLOCK + Store::OR_LOST).await.unwrap();
         for block in [9, 10] {
             store.replace(block * BLOCK, filled(1, BLOCK)).await.unwrap();
         }

@@ -376,7 +376,7 @@ impl Head {
                 Action::Send { node, ticket, of, command } => self.send(node, ticket, of, command),
                 Action::Answer { ticket, result } => is_over |= self.answer(ticket, result),
                 Action::ReadChecksum { node, ticket, offset } => {
-                    self.send_checksum(node, ticket, Kind::Checksum, offset)
+                    self.send_checksum(node, ticket, Kind::Checksum, offset + scp_store::Store::OR_LOST)
                 }
                 Action::ExpectChecksum { node, ticket, offset } => {
                     self.send_checksum(node, ticket, Kind::Expect, offset)

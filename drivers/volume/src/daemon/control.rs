@@ -113,11 +113,15 @@ pub(super) async fn serve(listener: UnixListener, daemon: Rc<Daemon>) {
 
 impl Daemon {
     async fn execute(&self, request: Request) -> io::Result<Option<Opening>> {
-        if matches!(request, Request::Freeze { .. } | Request::TakeSnapshot(_) | Request::NextRound) {
+        // A conversion always waits, because its new checksums would hide the damage from a later head.
+        let awaits_head = !self.settlement.is_head_overdue(tokio::time::Instant::now());
+        let copies = matches!(request, Request::Freeze { .. } | Request::TakeSnapshot(_));
+        if copies && awaits_head || matches!(request, Request::NextRound) {
             self.ensure_settled(Duration::ZERO).await?;
         }
         match request {
-            Request::AwaitSettled(within) => self.ensure_settled(within).await?,
+            Request::AwaitSettled(within) if awaits_head => self.ensure_settled(within).await?,
+            Request::AwaitSettled(_) => {}
             Request::Open { .. } => return Err(io::Error::other("the replica is open already")),
             Request::Serve(head) => self.serve(head).await?,
             Request::Grow { size_bytes } => self.store().grow(size_bytes).await?,

@@ -2,7 +2,7 @@
 //!
 //! Only a head can consult the witnesses, so the replica reports that it is *unsettled*, and the city grants it a head. Blocks
 //! that this head leaves unverified have no reachable witness. They are copied as a guest would read them, because otherwise
-//! a volume could not be backed up while it is on one disk.
+//! a volume could not be backed up while it is on one disk. For the same reason a backup proceeds if no head arrives.
 
 use std::{cell::Cell, io, time::Duration};
 
@@ -14,17 +14,25 @@ use crate::nbd::Kind;
 /// A head that has not worked on unverified blocks for this long has settled all that it can. It retries
 /// sooner after a failure.
 const QUIET_AFTER: Duration = Duration::from_secs(10);
+/// A volume without a head for this long can get none, as during an upgrade from 0.3 or under a policy.
+const HEAD_WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct Activity {
     /// When a head opened the replica, or last worked on its unverified blocks.
     last_at: Cell<Option<Instant>>,
+    /// When recovery was first seen to have ended.
+    recovered_at: Cell<Option<Instant>>,
     /// No block is unverified, which lasts until the next crash.
     is_complete: Cell<bool>,
 }
 
 impl Activity {
+    pub(super) fn is_head_overdue(&self, now: Instant) -> bool {
+        self.last_at.get().is_none() && self.recovered_at.get().is_some_and(|at| now >= at + HEAD_WITHIN)
+    }
+
     /// Records a head's completed request.
     pub(super) fn record(&self, kind: Kind) {
         let opens = kind == Kind::Flush && self.last_at.get().is_none();
@@ -39,10 +47,11 @@ impl Activity {
 impl Daemon {
     /// Returns `None` until recovery has ended.
     pub(super) async fn is_settled(&self) -> io::Result<Option<bool>> {
-        let Activity { last_at, is_complete } = &self.settlement;
+        let Activity { last_at, recovered_at, is_complete } = &self.settlement;
         if self.store().recover(0).await? > 0 {
             return Ok(None);
         }
+        recovered_at.set(recovered_at.get().or_else(|| Some(Instant::now())));
         if is_complete.get() || last_at.get().is_some_and(|at| at.elapsed() >= QUIET_AFTER) {
             return Ok(Some(true));
         }
@@ -55,11 +64,25 @@ impl Daemon {
         while self.is_settled().await? != Some(true) {
             if started.elapsed() >= within {
                 return Err(io::Error::other(
-                    "the volume has not been verified since a crash; try again in a minute, and if that fails too, start a VM with it",
+                    "the volume has not been verified since a crash; try again in a minute",
                 ));
             }
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_stops_waiting_only_if_no_head_arrives() {
+        let (activity, now) = (Activity::default(), Instant::now());
+        activity.recovered_at.set(Some(now));
+        assert!(!activity.is_head_overdue(now) && activity.is_head_overdue(now + HEAD_WITHIN));
+        activity.record(Kind::Flush);
+        assert!(!activity.is_head_overdue(now + HEAD_WITHIN));
     }
 }

@@ -32,7 +32,7 @@ pub async fn push(city: &FakeCity, user: &str, name: &str, mut settings: Value) 
     city.post(user, "/v1/apps", json!({ "name": name, "settings": settings })).await
 }
 
-pub async fn patch(city: &FakeCity, user: &str, target: &str, body: Value) -> Reply {
+async fn patch(city: &FakeCity, user: &str, target: &str, body: Value) -> Reply {
     city.by(user, Method::PATCH, target).json(body).send().await
 }
 
@@ -93,10 +93,7 @@ async fn city_with_secrets() -> FakeCity {
         .await
         .problem("invalid");
     let files = |host: &str| json!({ "chain": host, "key": "s3cret-key" });
-    let certificate =
-        json!({ "name": "shop.example.org", "project": "default", "files": files("shop.example.org") });
-    city.post("admin", "/v1/certificates", certificate.clone()).await.ok();
-    // A member can replace the certificate of the project's host name.
+    let certificate = json!({ "name": "shop.example.org", "files": files("shop.example.org") });
     city.post("member", "/v1/certificates", certificate).await.ok();
     let settings = json!({
         "wildcard": files("*.apps.internal"),
@@ -158,12 +155,26 @@ async fn a_package_is_neither_an_image_nor_another_projects() {
 }
 
 #[tokio::test]
-async fn a_project_cannot_take_the_host_name_of_another() {
+async fn a_restricted_host_name_needs_an_administrator_once() {
     let city = FakeCity::risen().await;
+    patch(&city, "admin", "/v1/settings", json!({ "restricts_hosts": true })).await.ok();
     let claim = json!({ "add_routes": ["shop.example.org"] });
     push(&city, "member", "shop", claim.clone()).await.problem("forbidden");
+    city.get("member", "/v1/app-capacity?host=shop.example.org").await.problem("forbidden");
+    let certificate =
+        json!({ "name": "shop.example.org", "files": { "chain": "shop.example.org", "key": "key" } });
+    city.post("member", "/v1/certificates", certificate.clone()).await.problem("forbidden");
     push(&city, "member", "shop", json!({})).await.ok();
-    let ours = patch(&city, "admin", "/v1/apps/shop", claim.clone()).await.ok();
+    patch(&city, "member", "/v1/apps/shop", claim.clone()).await.problem("forbidden");
+    patch(&city, "admin", "/v1/apps/shop", claim).await.ok();
+    patch(&city, "member", "/v1/apps/shop", json!({ "add_routes": ["shop.example.org/pay"] })).await.ok();
+    city.post("member", "/v1/certificates", certificate).await.ok();
+}
+
+#[tokio::test]
+async fn a_project_cannot_take_the_host_name_of_another() {
+    let city = FakeCity::risen().await;
+    let ours = push(&city, "member", "shop", json!({ "add_routes": ["shop.example.org"] })).await.ok();
     assert_eq!(ours["routes"], json!(["shop.example.org", "shop.apps.internal"]));
     let theirs = push(&city, "stranger", "shop", json!({})).await.ok();
     assert_eq!(theirs["routes"], json!(["shop-other.apps.internal"]));
@@ -188,11 +199,8 @@ async fn a_project_cannot_take_the_host_name_of_another() {
         json!({ "name": "shop.example.org", "files": { "chain": "shop.example.org", "key": "key" } });
     assert_eq!(city.post("stranger", "/v1/certificates", certificate).await.invalid(), ["host"]);
 
-    let (path, both) = (["shop.example.org/pay"], ["shop.example.org", "shop.example.org/pay"]);
-    patch(&city, "member", "/v1/apps/shop", json!({ "add_routes": path })).await.ok();
-    patch(&city, "member", "/v1/apps/shop", json!({ "remove_routes": both })).await.ok();
-    patch(&city, "stranger", "/v1/apps/shop", claim.clone()).await.problem("forbidden");
-    patch(&city, "admin", "/v1/apps/shop?project=other", claim).await.ok();
+    patch(&city, "member", "/v1/apps/shop", json!({ "remove_routes": ["shop.example.org"] })).await.ok();
+    patch(&city, "stranger", "/v1/apps/shop", json!({ "add_routes": ["shop.example.org"] })).await.ok();
 }
 
 #[tokio::test]

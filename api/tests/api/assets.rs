@@ -67,13 +67,8 @@ async fn the_consoles_host_name_is_reserved_and_has_hsts() {
     let set = |host: &str| {
         city.put("admin", "/v1/console-certificate", json!({ "host": host, "files": files(host) }))
     };
-    let take = |host: &str| {
-        city.post(
-            "admin",
-            "/v1/certificates",
-            json!({ "name": host, "project": "default", "files": files(host) }),
-        )
-    };
+    let take =
+        |host: &str| city.post("member", "/v1/certificates", json!({ "name": host, "files": files(host) }));
     let has_hsts = async |host: &str| {
         city.ask(Method::GET, "/")
             .header("host", host)

@@ -169,6 +169,7 @@ async fn release(
     let (mut change, program) = (push.change.clone(), push.change.program.clone().unwrap_or_default());
     let mut owner = Owner::new(&push.name, existing, push.project.clone(), &program);
     (owner.network, owner.city.single_server) = (owner.network.or(push.network.clone()), push.single_server);
+    check_routes(&owner, &change.add_routes, host).await?;
     // Request everything before awaiting anything, so that the servers prepare it concurrently.
     for database in &push.databases {
         create_database(&owner, &database.wanted(), host).await?;
@@ -205,6 +206,21 @@ async fn submit(
 /// Whether the error is from a server of release 0.3, which rejects the fields that it does not know.
 fn is_from_release_0_3(error: &Error) -> bool {
     error.why.iter().chain([&error.what]).any(|it| it.contains("serving") && it.contains("is not known here"))
+}
+
+/// Fails if the caller may not add the host name of a route. The release reports every other problem.
+pub async fn check_routes(owner: &Owner<'_>, routes: &[String], host: &dyn Host) -> Result<()> {
+    for route in routes {
+        let name = route.parse::<Route>().ok().map(|it| it.host);
+        let query = v1::CapacityQuery { project: owner.project.clone(), host: name, ..Default::default() };
+        let client = host.client().await?;
+        if let Err(error) = client.check_app_capacity(&query).await.map_err(Error::from)
+            && matches!(error.exit, Exit::Denied)
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the new databases and the rest of the `demand` do not fit. Call it before anything is created.

@@ -204,6 +204,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk(format!("The password of {} is shown this once.", made.admin_user));
     }
     encryption::enable_here(app, &code).await;
+    if let Err(warning) = Client::unix(app.socket())?.secure_new_city().await {
+        app.out.talk(warning);
+    }
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
     disks.add(app, &made.node_name).await?;
     status::say(app).await;

@@ -43,6 +43,9 @@ pub struct Values {
     /// For how many hours they may; 0 for only on request (initially 2)
     #[arg(long, value_name = "HOURS")]
     update_window: Option<u32>,
+    /// Whether only administrators and operators give a project a new host name (true in a new city)
+    #[arg(long, value_name = "BOOL")]
+    restrict_hosts: Option<bool>,
 }
 
 /// Suspend VM failover and rebuilds during planned work
@@ -89,6 +92,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 requires_second_factor: values.require_second_factor,
                 update_hour: values.update_hour,
                 update_window_h: values.update_window,
+                restricts_hosts: values.restrict_hosts,
                 ..SettingsChange::default()
             };
             client.change_settings(&change).await?
@@ -102,6 +106,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             ("shutdown timeout", seconds(it.shutdown_timeout_s.into())),
             ("second factor", if it.requires_second_factor { "required" } else { "optional" }.into()),
             ("update window", format!("{} h from {:02}:00 UTC", it.update_window_h, it.update_hour)),
+            ("new host names", if it.restricts_hosts { "restricted" } else { "any member" }.into()),
             maintenance_field(it),
         ])
     })

@@ -33,6 +33,8 @@ pub struct CitySettings {
     /// When an administrator last requested that all root file systems are checked for updates and outdated
     /// services restart.
     pub update_requested_at: Option<Timestamp>,
+    /// If set, only administrators and operators give a project a new host name.
+    pub restricts_hosts: bool,
 }
 
 impl Default for CitySettings {
@@ -50,6 +52,7 @@ impl Default for CitySettings {
             update_hour: 2,
             update_window_h: 2,
             update_requested_at: None,
+            restricts_hosts: false,
         }
     }
 }
@@ -86,6 +89,7 @@ pub struct SettingsChange {
     pub update_window_h: Option<u32>,
     /// Requests updates now.
     pub updates_now: bool,
+    pub restricts_hosts: Option<bool>,
 }
 
 impl SettingsChange {
@@ -115,6 +119,7 @@ impl SettingsChange {
             update_hour: self.update_hour.unwrap_or(old.update_hour),
             update_window_h: self.update_window_h.unwrap_or(old.update_window_h),
             update_requested_at: self.updates_now.then_some(now).or(old.update_requested_at),
+            restricts_hosts: self.restricts_hosts.unwrap_or(old.restricts_hosts),
         }
     }
 }

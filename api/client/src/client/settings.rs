@@ -12,6 +12,14 @@ impl Client {
         self.get(&["v1", "settings"]).await
     }
 
+    /// Applies the settings in which a new city differs from an upgraded one. The error is a sentence for the founder.
+    pub async fn secure_new_city(&self) -> std::result::Result<(), String> {
+        let change = SettingsChange { restricts_hosts: Some(true), ..SettingsChange::default() };
+        self.change_settings(&change).await.map(drop).map_err(|error| {
+            format!("Any member can add host names ({error}). Restrict that: scpctl settings set --restrict-hosts true")
+        })
+    }
+
     pub async fn change_settings(&self, change: &SettingsChange) -> Result<CitySettings> {
         self.json(Call::new(Method::PATCH, &["v1", "settings"]).body(change)).await
     }

@@ -25,6 +25,9 @@ pub struct CapacityQuery {
     /// An existing application whose instances grow to `instance_memory_mib`. The memory that they have counts as free.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resized_app: Option<String>,
+    /// A host name that the caller must be allowed to add.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub consistency: Option<Consistency>,

@@ -26,6 +26,9 @@ pub struct CitySettings {
     /// The length of that window in hours. 0: services restart only on request.
     #[serde(default)]
     pub update_window_h: u32,
+    /// Whether only administrators and operators give a project a new host name.
+    #[serde(default)]
+    pub restricts_hosts: bool,
 }
 
 /// Changes to the city's settings. An omitted setting keeps its value.
@@ -54,4 +57,7 @@ pub struct SettingsChange {
     /// Build or check all runtimes in use now, and restart the services that are outdated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub updates_now: bool,
+    /// Whether only administrators and operators give a project a new host name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restricts_hosts: Option<bool>,
 }

@@ -5,7 +5,7 @@ pub(crate) mod image;
 pub(crate) mod import;
 pub(crate) mod resource;
 
-use scp_model::{Command, ProjectId, ResourceKey, resource::Of, site::Certificate};
+use scp_model::{Command, ProjectId, resource::Of, site::Certificate};
 
 use crate::{
     authorize::{Action, Scope},
@@ -29,26 +29,30 @@ pub(crate) fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
 /// Checks the permission to give a project a host name that it does not have. The project gets that name's
 /// visitors, and a certificate that they trust.
 pub(crate) fn may_take_hosts(call: &Call, command: &Command) -> Result<(), Problem> {
-    let (spec, project) = match command {
-        Command::CreateResource(it) => (&it.spec, it.project),
-        Command::ChangeResource(it) => {
-            let key = ResourceKey { kind: it.spec.kind(), id: it.id };
-            (&it.spec, call.state.resources.get(&key).and_then(|before| before.project))
-        }
+    let spec = match command {
+        Command::CreateResource(it) => &it.spec,
+        Command::ChangeResource(it) => &it.spec,
         _ => return Ok(()),
     };
     let routed = spec.site().into_iter().flat_map(|site| &site.routes).map(|route| &route.host);
     let mut hosts = routed.chain(Certificate::of(spec).map(|it| &it.host));
-    let new = hosts.find(|host| !call.state.takers_of(host).any(|(_, taker)| taker.project == project));
-    let Some(host) = new else { return Ok(()) };
-    if !call.allowed(Action::CityResourceManage, Scope::City) {
+    let allowed = hosts.try_for_each(|host| may_take_host(call, host));
+    if allowed.is_err() {
         // Report first what an administrator could not do either.
         call.try_out(command.clone())?;
     }
+    allowed
+}
+
+/// Checks one host name. The state itself refuses a name that another project has.
+pub(crate) fn may_take_host(call: &Call, host: &str) -> Result<(), Problem> {
+    if !call.state.settings.restricts_hosts || call.state.takers_of(host).next().is_some() {
+        return Ok(());
+    }
     call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
         problem.remedy(format!(
-            "Leave out {host}, which is new to this project, or ask an administrator to add its first route: \
-             scpctl app route add NAME {host}"
+            "Leave out {host}, which is new to this project. An administrator can add its first route, or let \
+             members add host names: scpctl settings set --restrict-hosts false"
         ))
     })
 }

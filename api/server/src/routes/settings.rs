@@ -41,6 +41,7 @@ pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::Se
         update_hour: body.update_hour,
         update_window_h: body.update_window_h,
         updates_now: body.updates_now,
+        restricts_hosts: body.restricts_hosts,
     };
     let mut invalid = Invalid::default();
     for (field, value, range) in change.values() {
@@ -62,6 +63,7 @@ fn respond(call: &Call) -> Answer {
         requires_second_factor: settings.requires_second_factor,
         update_hour: settings.update_hour,
         update_window_h: settings.update_window_h,
+        restricts_hosts: settings.restricts_hosts,
     };
     call.one(Subject::City, &view)
 }

@@ -23,7 +23,7 @@ use super::{
     kinds::{DATABASE_PASSWORD, add_services, with_working_services},
 };
 use crate::{
-    apps::{patch, push},
+    apps::push,
     city::{DEFAULT, FakeCity, name},
     two_people::{RULE, approve, opened},
 };
@@ -40,13 +40,12 @@ fn working_once_published(state: &mut State, node: NodeId) {
 async fn with_shop() -> FakeCity {
     let city = add_services(FakeCity::risen().await, &FakeJobs::new(1)).await;
     let settings = json!({
-        "running": false, "env": { "TOKEN": "s3cret" },
+        "running": false, "env": { "TOKEN": "s3cret" }, "add_routes": ["shop.example.org"],
         "cron": { "cleanup": { "schedule": "0 2 * * *", "command": "true" } },
         "mounts": [{ "path": "uploads", "share": "files" }],
         "bind": [{ "database": "ledger", "user": "ledger", "schema": "ledger", "password": DATABASE_PASSWORD }],
     });
     push(&city, "member", "shop", settings).await.ok();
-    patch(&city, "admin", "/v1/apps/shop", json!({ "add_routes": ["shop.example.org"] })).await.ok();
     let mut state = city.cluster.snapshot();
     let id = *state.apps.statuses.keys().next().expect("the shop");
     let status = std::sync::Arc::make_mut(state.apps.statuses.get_mut(&id).expect("the shop"));

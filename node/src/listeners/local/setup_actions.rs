@@ -132,6 +132,7 @@ async fn enter_city(daemon: Arc<Daemon>, client: &Client, action: Action) -> Res
                     "Encryption may not be enabled ({error}). Keep the recovery code, and check: scpctl encryption show"
                 ));
             }
+            done.warnings.extend(client.secure_new_city().await.err());
             Ok(done)
         }
         Action::Join(request) => {

@@ -17,7 +17,7 @@ use scp_package::{
 };
 use scp_workflow::{
     dump::Dump,
-    push::{AppPush, PushDatabase, Pushed, check_capacity},
+    push::{AppPush, PushDatabase, Pushed, check_capacity, check_routes},
 };
 
 use super::{
@@ -255,6 +255,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let mut owner = Owner::new(&name, existing.as_ref(), app.project(), &plan.program);
     owner.network = owner.network.or(args.network.clone());
     let databases = args.databases(&plan.settings, &owner, dump)?;
+    check_routes(&owner, plan.settings.routes.as_deref().unwrap_or_default(), app).await?;
     owner.city = check_capacity(&owner, &databases, plan.demand(&name, before), app).await?;
     if plan.is_composed() && before.is_none() && !owner.city.persistent {
         return Err(CliError::failed(NEEDS_PERSISTENCE).remedy("see the servers: scpctl status"));

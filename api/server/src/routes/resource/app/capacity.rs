@@ -17,6 +17,7 @@ use scp_state::{
 };
 
 use crate::{
+    admission::may_take_host,
     authorize::{Action, Scope},
     body::Params,
     call::{Answer, Call},
@@ -38,6 +39,7 @@ const NODES_NAMED_MAX: usize = 5;
 pub(crate) async fn check_app_capacity(call: Call, Params(query): Params<CapacityQuery>) -> Answer {
     let project = call.project_for(Action::ResourceManage, query.project.as_deref())?.id;
     call.may(Action::ResourceManage, Scope::Project(project))?;
+    query.host.iter().try_for_each(|host| may_take_host(&call, host))?;
     call.ok(&check(&call, project, &query)?)
 }
 

@@ -51,7 +51,7 @@ pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::Autho
     Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
 }
 
-/// The applications' domain and the given ones. The host names of routes are not included: in release 0.3 any member chose them.
+/// The applications' domain and the given ones. The host names of routes are not included: any project can choose one.
 fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     const DOMAINS_MAX: usize = 64;
     let given = given

@@ -243,7 +243,10 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
     let name = target.name.clone();
     let remedy = format!("scpctl backup target show {name}");
     if !app.global.wait {
-        app.out.talk(format!("A run is requested. See its progress: {remedy}"));
+        app.out.talk(match &target.hold {
+            Some(hold) => format!("warning: {hold}"),
+            None => format!("A run is requested. See its progress: {remedy}"),
+        });
         return Ok(target);
     }
     app.extend_wait(SLOW_WORK_S);

@@ -243,7 +243,12 @@ impl State {
         let Some(repository) = self.backups.repositories.get(key) else {
             // A repository is normally claimed by its first backup. While backups are on hold, a listing
             // claims it instead.
-            return Vec::from_iter(self.backup_hold(&key.target).map(|_| RepositoryTask::Index));
+            let may_exist = self.creation_time(key.owner()) <= target.added_at
+                && self.bars_from_target(key, now).is_none();
+            let hold = self
+                .backup_hold(&key.target)
+                .or_else(|| self.old_key_hold(&key.target).filter(|_| may_exist));
+            return Vec::from_iter(hold.map(|_| RepositoryTask::Index));
         };
         let status = &repository.status;
         let is_due = |task: RepositoryTask, every_ms: u64| {

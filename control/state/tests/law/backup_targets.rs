@@ -249,6 +249,10 @@ fn after_a_new_recovery_code_an_old_target_gets_only_one_more_state() {
     assert!(work(&mut world).contains(&SavedKind::Volume));
     must(&mut world, "recovery-key z replaces=y\n deal 3 holders=a code=z former=2");
     assert!(world.run("target-claim default").contains("--accept-old-key"));
+    must(&mut world, "target-remove\n target-add");
+    for key in world.state.repositories_of(&nas()) {
+        assert_eq!(world.state.backup_tasks_due(&key, world.now()), [RepositoryTask::Index]);
+    }
     must(&mut world, "target-remove\n target-add rotation=3");
     assert!(work(&mut world).contains(&SavedKind::Volume));
 }

@@ -168,7 +168,7 @@ fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_
     // Size of the volume whose restore the slow rows interrupt.
     let size_mib = if is_slow() { 400 } else { 0 };
     table::play_with_data(
-        &Options { count: if is_slow() { 3 } else { 2 }, libvirt: true },
+        &Options { count: if is_slow() { 4 } else { 2 }, libvirt: true },
         &["backups"],
         size_mib,
     );
@@ -318,7 +318,7 @@ fn the_recovery_code_unlocks_a_server_without_its_share_and_a_restored_city() {
 
 #[test]
 fn two_servers_of_three_unlock_each_other_and_one_does_not() {
-    play(&Options { count: 3, libvirt: true }, &["encryption-city"]);
+    play(&Options { count: if is_slow() { 4 } else { 3 }, libvirt: true }, &["encryption-city"]);
 }
 
 #[test]

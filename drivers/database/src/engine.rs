@@ -371,10 +371,13 @@ pub(crate) trait Engine: BackupSource {
     async fn activity(&self) -> io::Result<Activity>;
     /// A counter of the transactions that have ended. It may restart with the engine.
     async fn transactions(&self) -> io::Result<u64>;
-    /// The diverged transactions of a stopped former primary. The current primary must be reachable.
+    /// The diverged transactions of a stopped former primary, or of a running replica. The current primary must be reachable.
     async fn left_over(&self) -> io::Result<Option<LeftOver>>;
     /// Starts or stops replication on a running replica.
     async fn follow(&self, follows: bool) -> io::Result<()>;
+    /// Makes the next promotion start a new timeline, as PostgreSQL's always does. Otherwise a restored member would
+    /// reuse the positions of commits that an absent replica has.
+    fn end_timeline(&self) {}
     async fn promote(&self) -> io::Result<()>;
     /// Writes a checkpoint, after which other members can be rewound to this one.
     async fn checkpoint(&self) -> io::Result<()>;

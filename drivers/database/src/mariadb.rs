@@ -111,6 +111,7 @@ pub(crate) struct MariaDb {
     binlogs: Arc<Binlogs>,
     polled: Mutex<Polled>,
     is_shutting_down: AtomicBool,
+    is_timeline_ended: AtomicBool,
     /// How many probes have committed.
     probes: Arc<AtomicU64>,
     /// The transaction number up to which the open binlog contains only probe writes.
@@ -140,6 +141,7 @@ impl MariaDb {
             index_drop_tried_at: Mutex::default(),
             polled: Mutex::default(),
             is_shutting_down: AtomicBool::new(false),
+            is_timeline_ended: AtomicBool::new(false),
             probes: Arc::default(),
             idle_until: AtomicU64::new(0),
             event_listing: Mutex::default(),
@@ -221,7 +223,9 @@ impl MariaDb {
         let kept = self.site.data.join("conf/identity");
         let (signed, _) = self.applied().await?;
         let own = fs::read_to_string(&kept).ok().and_then(|text| text.parse().ok()).map(Identity);
-        let identity = match own.filter(|own| *own == signed) {
+        let identity = match own
+            .filter(|own| *own == signed && !self.is_timeline_ended.load(Ordering::Relaxed))
+        {
             Some(own) => own,
             None => {
                 let too_many =
@@ -240,6 +244,7 @@ impl MariaDb {
                 ];
                 // This write lets followers know that there is a new primary.
                 self.here.replicated().ask(&begin).await?;
+                self.is_timeline_ended.store(false, Ordering::Relaxed);
                 next
             }
         };
@@ -404,6 +409,10 @@ impl Engine for MariaDb {
             self.run(&["STOP SLAVE IO_THREAD"]).await?;
         }
         Ok(())
+    }
+
+    fn end_timeline(&self) {
+        self.is_timeline_ended.store(true, Ordering::Relaxed);
     }
 
     async fn promote(&self) -> io::Result<()> {

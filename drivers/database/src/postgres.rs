@@ -271,8 +271,11 @@ impl Engine for Postgres {
                 && lacking < LACKING_LOOKS
                 && !self.needs_removed_log()
             {
-                lacking = if self.lacks_log() { lacking + 1 } else { 0 };
-                let is_slow = lacking == 0 && began.elapsed() > QUICK_START;
+                let lacks_log = self.lacks_log();
+                // A halted standby receives no more log. Refused connections only hide the message for a moment.
+                let is_halted = mode == Mode::Replica { follows: false };
+                lacking = if lacks_log || is_halted { lacking + u32::from(lacks_log) } else { 0 };
+                let is_slow = !lacks_log && began.elapsed() > QUICK_START;
                 sleep(if is_slow { SLOW_START_POLL } else { LOOK_EVERY }).await;
             }
         };

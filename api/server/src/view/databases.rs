@@ -12,6 +12,7 @@ use super::warnings::{WARNINGS_EACH, Warnings, plural};
 /// Replication lag above which a warning is raised. A large transaction delays a replica for a few seconds.
 const LAG_S_MAX: u64 = 30;
 const OOM_KILL_SHOWN_FOR_MS: u64 = 60 * 60 * 1000;
+const DIVERGED_SHOWN_FOR_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     let mut silent = Vec::new();
@@ -73,7 +74,7 @@ fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
     causes
 }
 
-/// Warns of replication lag and out-of-memory kills.
+/// Warns of diverged transactions, replication lag and out-of-memory kills.
 fn warn_of_members(
     state: &State,
     resource: &Resource,
@@ -82,6 +83,12 @@ fn warn_of_members(
     out: &mut Warnings,
 ) {
     let name = names.of(&resource.name, resource.id);
+    if status.backup.aside.iter().any(|it| state.time.since_ms(it.at) < DIVERGED_SHOWN_FOR_MS) {
+        let message =
+            format!("database {name} lacks transactions of the last week that a returned server had");
+        let remedy = format!("Inspect them: scpctl db restore {name} --aside --as {name}-aside");
+        out.add("database_diverged", message, remedy).about(resource.id);
+    }
     let memory_mib = state.spec_of::<Database>(resource.id).map_or(0, |it| it.resources.memory_mib);
     for (id, member) in &status.members {
         let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };

@@ -1,4 +1,4 @@
-//! Diverged transactions of a former MariaDB primary: those with its server id that the current primary never had.
+//! Diverged transactions of a MariaDB member: those with a former primary's server id that the current primary never had.
 
 use std::{fs, io};
 
@@ -26,12 +26,21 @@ const COUNT: &str = r#"
 impl MariaDb {
     pub(super) async fn beyond_primary(&self) -> io::Result<Option<LeftOver>> {
         let kept = fs::read_to_string(self.site.data.join("conf/identity")).ok();
-        let Some(me) = kept.and_then(|text| text.parse().ok()).map(Identity) else { return Ok(None) };
+        let is_replica = self.site.is_running();
+        let signer = match is_replica {
+            true => Some(self.applied().await?.0),
+            false => kept.and_then(|text| text.parse().ok()).map(Identity),
+        };
+        let Some(me) = signer else { return Ok(None) };
         let known = self.primary.one("SELECT @@gtid_binlog_state AS state").await?;
         let own = format!("0-{}-", me.0);
-        let fork =
+        let fork: Option<u64> =
             column(&known, "state").split(',').find_map(|one| one.trim().strip_prefix(&own)?.parse().ok());
-        let fork: u64 = fork.unwrap_or_default();
+        if is_replica && fork.is_none() {
+            // The replica may only be far behind: a copied primary does not know the ids from before its copy.
+            return Ok(None);
+        }
+        let fork = fork.unwrap_or_default();
         let files = self.binlogs.list().await?;
         let ends = files.iter().skip(1).map(|file| file.before).chain([u64::MAX]);
         let files = files.iter().zip(ends).filter(|(_, end)| *end > fork);

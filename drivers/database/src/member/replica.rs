@@ -89,6 +89,10 @@ impl Outage {
     }
 }
 
+fn is_stuck_standby(engine: &dyn Engine, refusal: &io::Error) -> bool {
+    engine.lacks_log() && refusal.to_string().contains("not yet accepting connections")
+}
+
 impl Member {
     pub(super) async fn be_replica(
         &mut self,
@@ -142,6 +146,7 @@ impl Member {
         let outage = self.outage.get_or_insert_with(Outage::new);
         outage.connected_since = None;
         if outage.is_final(engine, if is_needed { GIVEN_UP_AFTER } else { DIVERGED_AFTER }).await {
+            self.set_aside(engine).await?;
             self.copy(engine, order, "it cannot follow the primary").await?;
             return Ok(MemberRun::Starting);
         }
@@ -232,8 +237,8 @@ impl Member {
         self.keep(|note| (note.was_primary, note.is_rewinding) = (false, false))
     }
 
-    /// Saves a former primary's diverged transactions. It gives up eventually if they cannot be read, because
-    /// no client got an acknowledgement for them.
+    /// Saves the member's diverged transactions. It gives up eventually if they cannot be read, because the
+    /// primary's commits may be waiting for this member.
     async fn set_aside(&self, engine: &dyn Engine) -> io::Result<()> {
         let site = self.site.as_ref().expect("a member that is prepared has its site");
         let (vitals, database) = (Vitals { pid: site.sandbox_pid(), ..site.vitals() }, site.database);
@@ -301,8 +306,19 @@ impl Member {
     pub(super) async fn halt(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<MemberRun> {
         self.close_to_clients().await?;
         self.require_data(order)?;
-        if engine.is_running() && !engine.look().await?.is_replica {
-            engine.stop().await?;
+        if engine.is_running() {
+            match engine.look().await {
+                Ok(seen) if seen.is_replica => {}
+                Ok(_) => engine.stop().await?,
+                // PostgreSQL never opens as a standby if its log ends in a transaction with over 64
+                // subtransactions. A recovery as primary, without clients, ends that transaction.
+                Err(error) if self.note().was_primary && is_stuck_standby(engine, &error) => {
+                    engine.stop().await?;
+                    self.start(engine, order, Mode::Primary).await?;
+                    engine.stop().await?;
+                }
+                Err(error) => return Err(error),
+            }
         }
         if !engine.is_running() {
             self.start(engine, order, Mode::Replica { follows: false }).await?;

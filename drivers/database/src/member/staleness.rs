@@ -6,8 +6,8 @@
 use std::{fs, io, time::Duration};
 
 use scp_model::{
-    Level, NodeId,
-    op::{Acks, EnsureMember, Role},
+    Level,
+    op::{EnsureMember, Role},
 };
 use tokio::time::Instant;
 
@@ -21,6 +21,10 @@ const ENGINE_PID: &str = "run/pid";
 /// How long an unverified member has the choice of a primary wait for the other members' positions.
 const COMPARED_WITHIN: Duration = Duration::from_secs(60);
 
+fn is_late(since: &mut Option<Instant>) -> bool {
+    since.get_or_insert_with(Instant::now).elapsed() > COMPARED_WITHIN
+}
+
 impl Member {
     /// Stops the engine if its data is stale.
     pub(super) async fn verify_data(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<()> {
@@ -29,7 +33,11 @@ impl Member {
         if !self.has_recalled && !engine.is_running() {
             let was_running = self.current_site().data.join(ENGINE_PID).symlink_metadata().is_ok();
             self.keep(|note| note.is_unverified |= was_running && order.level >= Level::FOURTH)?;
-            let (witnesses, is_up) = (self.witnesses(order), self.liveness());
+            let (witnesses, nodes) = (self.witnesses(order), self.place.vaults.nodes.clone());
+            let is_up = |node| {
+                let up = &nodes.borrow().up;
+                up.is_empty() || up.iter().any(|place| place.node == node)
+            };
             self.sequence.recall(&witnesses, is_up).await?;
         }
         self.has_recalled = true;
@@ -47,26 +55,30 @@ impl Member {
         Ok(())
     }
 
-    /// Returns a test of whether a node is up. Every node is, until the first list of nodes has arrived.
-    fn liveness(&self) -> impl Fn(NodeId) -> bool + use<> {
-        let nodes = self.place.vaults.nodes.clone();
-        move |node| {
-            let up = &nodes.borrow().up;
-            up.is_empty() || up.iter().any(|place| place.node == node)
-        }
-    }
-
     /// Clears `is_unverified` when the comparison of logs has ended, or is impossible.
-    pub(super) fn update_verification(&mut self, order: &EnsureMember) -> io::Result<()> {
+    pub(super) async fn update_verification(
+        &mut self,
+        engine: &dyn Engine,
+        order: &EnsureMember,
+    ) -> io::Result<()> {
         if !self.note().is_unverified {
             return Ok(());
         }
         let is_over = match &order.role {
-            Role::Primary { acks, confirmed, .. } => {
-                let (is_chosen, is_async) = (self.compared_since.is_some(), *acks == Acks::Primary);
-                is_chosen || is_async || !confirmed.iter().copied().any(self.liveness())
+            Role::Primary { confirmed, .. } if self.compared_since.is_some() || confirmed.is_empty() => true,
+            Role::Primary { .. } => {
+                // Without a quorum no choice starts. The primary then restarts on its own timeline, because a
+                // promotion could take the same new timeline as a successor that it has not heard of.
+                let is_unanswered = self.has_read_log && is_late(&mut self.halted_since);
+                if is_unanswered {
+                    engine.stop().await?;
+                }
+                is_unanswered
             }
-            Role::Halted => self.compared_since.get_or_insert_with(Instant::now).elapsed() > COMPARED_WITHIN,
+            Role::Halted => {
+                engine.end_timeline();
+                is_late(&mut self.compared_since)
+            }
             Role::Replica { .. } | Role::Dormant => {
                 self.compared_since = None;
                 false

@@ -46,6 +46,9 @@ pub const QUICK: Duration = Duration::from_secs(10);
 /// client afterwards.
 pub const SLOW: Duration = Duration::from_secs(25);
 
+/// The offsets of blocks in which replicas differ, and the offset at which the comparison continues.
+pub type Differences = (Vec<u64>, Option<u64>);
+
 /// A request, and the type of its reply.
 pub trait Request: Send + Sync {
     /// The enum that has this request as a variant.
@@ -170,8 +173,8 @@ requests! {
         [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
         /// Makes the node's head zero up to 256 blocks that no replica has intact, and returns their offsets.
         [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
-        /// Compares a part of the in-sync replicas. Returns the offsets of differing blocks, and where to continue.
-        [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<(Vec<u64>, Option<u64>), String>;
+        /// Compares a part of the in-sync replicas. Returns `None` if release 0.3 started one of their processes.
+        [67] CompareReplicas { volume: ResourceId, revision: u64, offset: u64 } -> Result<Option<Differences>, String>;
         /// Sends real requests to services on the node, and returns an outcome for each target.
         [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
         /// Starts the node's part in a shutdown of the city, unless it has already started. The server powers

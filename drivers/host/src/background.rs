@@ -115,6 +115,13 @@ pub fn spend_blocking(bytes: u64) {
     std::thread::sleep(charge(bytes));
 }
 
+/// Runs blocking work on a thread that the process does not wait for when it exits.
+pub async fn detached(name: &str, work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    let (sender, outcome) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name(name.into()).spawn(move || drop(sender.send(work())))?;
+    outcome.await.map_err(io::Error::other)?
+}
+
 /// The right to have resync data in flight, until it is dropped or its process ends.
 pub struct Slot {
     _lock: Option<File>,

@@ -9,7 +9,8 @@
 //! - Only allocated ranges are written, in small synced steps within the [background budget](crate::background).
 //!
 //! # Caveats
-//! SSDs and copy-on-write storage write the zeros elsewhere, and may retain the old blocks.
+//! SSDs and copy-on-write storage write the zeros elsewhere, and may retain the old blocks. A file that cannot be linked,
+//! leased or written is only removed, because its space must become free.
 
 use std::{
     fs::{self, File},
@@ -28,7 +29,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::file::{found, ignore_missing, make_private_dir, sync_dir};
+use crate::file::{found, ignore_missing, make_private_dir};
 
 /// Bytes between two syncs. Other syncs on the disk, such as the Raft log's, can wait for that much.
 const STEP_BYTES: u64 = 4 << 20;
@@ -50,16 +51,20 @@ impl Shredder {
     /// Has a file of the same file system overwritten once it is removed and closed. Does nothing if it is missing.
     pub fn track(&self, path: &Path) -> io::Result<()> {
         let Some(file) = found(path.symlink_metadata())?.filter(fs::Metadata::is_file) else { return Ok(()) };
-        if !self.0.is_dir() {
-            make_private_dir(&self.0)?;
-        }
-        let link = || match fs::hard_link(path, self.0.join(file.ino().to_string())) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            linked => ignore_missing(linked),
+        let link = || {
+            if !self.0.is_dir() {
+                make_private_dir(&self.0)?;
+            }
+            fs::hard_link(path, self.0.join(file.ino().to_string()))
         };
-        match link() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.sweep().and_then(|()| link()),
-            linked => linked,
+        let mut linked = link();
+        if linked.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull) {
+            let _ = self.sweep();
+            linked = link();
+        }
+        match linked.as_ref().err().and_then(io::Error::raw_os_error) {
+            Some(libc::EEXIST | libc::ENOENT | libc::ENOSPC | libc::EDQUOT | libc::EXDEV) => Ok(()),
+            _ => linked,
         }
     }
 
@@ -87,10 +92,17 @@ impl Shredder {
     pub fn create_dir(&self, name: &str) -> io::Result<(PathBuf, File)> {
         let path = self.0.join(name);
         make_private_dir(&self.0)?;
-        make_private_dir(&path)?;
-        let lock = File::open(&path)?;
-        flock(&lock, FlockOperation::LockExclusive)?;
-        Ok((path, lock))
+        // A sweep can remove the directory until it is locked.
+        loop {
+            let Some(lock) = found(make_private_dir(&path).and_then(|()| File::open(&path)))? else {
+                self.0.metadata()?;
+                continue;
+            };
+            flock(&lock, FlockOperation::LockExclusive)?;
+            if path.try_exists()? {
+                return Ok((path, lock));
+            }
+        }
     }
 
     /// Sweeps if the disk is short of space for `bytes`, so that removed files make no write fail. A failure is left to
@@ -104,12 +116,11 @@ impl Shredder {
 
     /// Sweeps on a thread that the process does not wait for when it exits. That thread holds `guard`.
     pub async fn sweep_detached(self, guard: impl Send + 'static) -> io::Result<()> {
-        let (sender, outcome) = tokio::sync::oneshot::channel();
-        std::thread::Builder::new().name("shredder".into()).spawn(move || {
+        let sweep = move || {
             let _guard = guard;
-            let _ = sender.send(self.sweep());
-        })?;
-        outcome.await.map_err(io::Error::other)?
+            self.sweep()
+        };
+        crate::background::detached("shredder", sweep).await
     }
 
     /// Overwrites and removes the unused files. One that fails does not hold up the others.
@@ -126,8 +137,8 @@ impl Shredder {
         std::thread::sleep(SETTLE);
         // Commit the file system's journal, by changing and syncing an inode. Otherwise a power cut could bring a
         // removed name back, with zeros as its content.
-        make_private_dir(&self.0)?;
-        sync_dir(&self.0)?;
+        turn.set_permissions(turn.metadata()?.permissions())?;
+        turn.sync_all()?;
         let mut outcome = Ok(());
         for path in unused {
             let is_dir = path.symlink_metadata().is_ok_and(|it| it.is_dir());
@@ -173,7 +184,8 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
     };
     match exclusive {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-        exclusive => exclusive.map(|()| Some(file)),
+        Err(error) => Err(io::Error::new(io::ErrorKind::Unsupported, format!("it cannot be locked: {error}"))),
+        Ok(()) => Ok((seen.is_dir() || file.metadata()?.nlink() == 1).then_some(file)),
     }
 }
 
@@ -195,17 +207,27 @@ fn try_lease(file: &File) -> io::Result<()> {
 
 fn shred_dir(dir: &Path) -> io::Result<()> {
     let Some(_lock) = open_unused(dir)? else { return Ok(()) };
-    entries(dir)?.iter().try_for_each(|path| shred(path))?;
-    if entries(dir)?.is_empty() { fs::remove_dir(dir) } else { Ok(()) }
+    let mut outcome = Ok(());
+    for path in entries(dir)? {
+        let seen = path.symlink_metadata()?;
+        // Never overwrite below a subdirectory: the sandbox could replace it with a symlink to live data.
+        outcome = outcome.and(match seen.is_dir() {
+            true => fs::remove_dir_all(path),
+            false if seen.is_file() && seen.nlink() == 1 => shred(&path),
+            false => fs::remove_file(path),
+        });
+    }
+    if entries(dir)?.is_empty() { outcome.and(fs::remove_dir(dir)) } else { outcome }
 }
 
 fn shred(path: &Path) -> io::Result<()> {
-    let Some(file) = open_unused(path)? else { return Ok(()) };
-    match overwrite(&file) {
-        // Only copy-on-write storage needs space for the zeros. Retaining the file would keep it full for ever.
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => fs::remove_file(path).and(Err(error)),
-        written => written.and_then(|()| fs::remove_file(path)),
-    }
+    let written = match open_unused(path) {
+        Ok(None) => return Ok(()),
+        Ok(Some(file)) => overwrite(&file),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Err(error),
+        Err(error) => return Err(error),
+    };
+    fs::remove_file(path).and(written)
 }
 
 fn overwrite(file: &File) -> io::Result<()> {
@@ -268,14 +290,18 @@ mod tests {
     #[test]
     fn a_temporary_directory_is_overwritten_once_it_is_unlocked() {
         let dir = tempfile::tempdir().unwrap();
-        let shredder = Shredder(dir.path().into());
+        let shredder = Shredder(dir.path().join("shredder"));
         let (path, lock) = shredder.create_dir("reader").unwrap();
         fs::write(path.join("spool"), "secret").unwrap();
-        let blocks = pin(&path.join("spool"));
+        let (blocks, live) = (pin(&path.join("spool")), dir.path().join("live"));
+        fs::write(&live, "secret").unwrap();
+        fs::create_dir_all(path.join("nested/deeper")).unwrap();
+        fs::hard_link(path.join("spool"), path.join("twin")).unwrap();
+        std::os::unix::fs::symlink(&live, path.join("symlink")).unwrap();
         shredder.sweep().unwrap();
         assert!(has_data(&blocks));
         drop(lock);
         shredder.sweep().unwrap();
-        assert!(!has_data(&blocks) && !path.exists());
+        assert!(!has_data(&blocks) && !path.exists() && has_data(&pin(&live)));
     }
 }

@@ -184,6 +184,10 @@ impl Volumes {
         needs.filter(|(_, volume)| process::find(&self.paths().copy_pid(*volume)).is_some()).collect()
     }
 
+    pub fn node(&self) -> NodeId {
+        self.config.me
+    }
+
     pub fn paths(&self) -> &Paths {
         &self.config.paths
     }

@@ -1,11 +1,11 @@
 //! Keeps the images under this node's replicas intact, and answers the requests about damaged or differing replicas.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
-use scp_cluster::requests::CompareReplicas;
+use scp_cluster::requests::{CompareReplicas, Differences};
 use scp_drivers::Images;
-use scp_model::{NodeId, ResourceId, volume::Contents};
+use scp_model::{Digest, Epoch, NodeId, ResourceId, volume::Contents};
 use scp_volume::{ImageNeed, Volumes, snapshots::Peer};
 
 use crate::{machine::Published, proposer::Proposer, services::Service};
@@ -26,25 +26,32 @@ impl ImageRepair {
         Self { published, images, volumes, pause: INTERVAL }
     }
 
+    /// This node's replica and its image, from one state: a revert to another image replaces both.
+    fn clone_of(&self, volume: ResourceId) -> Option<(Epoch, Digest)> {
+        let state = self.published.state();
+        let replica = state.storage.volumes.get(&volume)?.replicas.get(&self.volumes.node())?;
+        let image = state.compute.images.get(&state.base_image_of(volume)?)?;
+        Some((replica.epoch, image.content.digest))
+    }
+
     async fn maintain(&self, volume: ResourceId, need: ImageNeed) -> Result<()> {
-        let digest = {
-            let state = self.published.state();
-            let image = state.base_image_of(volume).and_then(|image| state.compute.images.get(&image));
-            let Some(image) = image else { return Ok(()) };
-            image.content.digest
-        };
+        let Some((epoch, digest)) = self.clone_of(volume) else { return Ok(()) };
+        let is_wanted = || self.clone_of(volume) == Some((epoch, digest));
         let attempt = || {
             let (paths, bases) = (self.volumes.paths().clone(), self.images.bases());
-            tokio::task::spawn_blocking(move || {
-                scp_volume::maintain_image(&paths, &bases, volume, digest, need)
+            scp_host::background::detached(Self::NAME, move || {
+                scp_volume::maintain_image(&paths, &bases, (volume, epoch), digest, need)
             })
         };
-        if attempt().await?.is_err() {
-            // If the chunks cannot rebuild the stored image, this removes it, and the agent fetches it again.
-            self.images.verify_base(digest).await?;
-            attempt().await??;
+        if attempt().await.is_ok() || !is_wanted() {
+            return Ok(());
         }
-        Ok(())
+        // If the chunks cannot rebuild the stored image, this removes it, and the agent fetches it again.
+        if let Err(error) = self.images.verify_base(digest).await {
+            tracing::warn!(%volume, %error, "the stored image cannot be rebuilt");
+        }
+        let outcome = attempt().await;
+        if is_wanted() { Ok(outcome?) } else { Ok(()) }
     }
 }
 
@@ -81,17 +88,19 @@ pub(crate) async fn compare(
     volumes: &Volumes,
     proposer: &Proposer,
     request: &CompareReplicas,
-) -> Result<(Vec<u64>, Option<u64>), String> {
+) -> Result<Option<Differences>, String> {
     let CompareReplicas { volume, revision, offset } = *request;
     let before = proposer.published.state();
     let status = before.storage.volumes.get(&volume).ok_or("the volume does not exist")?;
     let peer = |node: NodeId| Some((node, before.nodes.get(&node)?.profile.mesh_address.ip()));
     let peers: Vec<Peer> =
         status.in_sync().filter(|node| status.is_current(*node)).filter_map(peer).collect();
-    let (offsets, next) =
-        volumes.compare_replicas(volume, &peers, offset).await.map_err(|error| error.to_string())?;
+    let (offsets, next) = match volumes.compare_replicas(volume, &peers, offset).await {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(None),
+        compared => compared.map_err(|error| error.to_string())?,
+    };
     if offsets.is_empty() {
-        return Ok((offsets, next));
+        return Ok(Some((offsets, next)));
     }
     let after = proposer.published.state();
     if after.storage.volumes.get(&volume).is_none_or(|it| it.revision != revision || it.head != status.head) {
@@ -100,5 +109,5 @@ pub(crate) async fn compare(
     if status.head.is_none() && status.contents == Contents::MayDiffer {
         return Err("it has not been opened since a crash; start its VM".into());
     }
-    Ok((offsets, next))
+    Ok(Some((offsets, next)))
 }

@@ -75,6 +75,9 @@ pub struct ReplicaDifferences {
     /// Where to continue. Absent at the end of the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_offset: Option<u64>,
+    /// Nothing was compared, because a server or a replica's process may be of release 0.3.
+    #[serde(default)]
+    pub skipped: bool,
 }
 
 /// Blocks of 4 KiB that no replica had intact, and that read as zeros now.

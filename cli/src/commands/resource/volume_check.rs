@@ -2,7 +2,10 @@
 
 use std::{cell::Cell, time::Duration};
 
-use scp_client::v1::{Volume, VolumeChange, VolumeReplica, ZeroedBlocks};
+use scp_client::{
+    client::ClientError,
+    v1::{Volume, VolumeChange, VolumeReplica, ZeroedBlocks},
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -97,10 +100,15 @@ pub(super) async fn run(app: &App, name: &str) -> Result<()> {
     }
     let repaired =
         sum(&after.spec, |it| it.repaired_blocks).saturating_sub(sum(&before.spec, |it| it.repaired_blocks));
-    compare(app, name, &after.id).await?;
-    app.out.talk(format!(
-        "All replicas match their checksums, and those in sync are identical. Blocks repaired: {repaired}."
-    ));
+    let is_compared = compare(app, name, &after.id).await?;
+    app.out.talk(format!("All replicas match their checksums. Blocks repaired: {repaired}."));
+    app.out.talk(match is_compared {
+        true => "The replicas in sync are identical.",
+        false => {
+            "The replicas were not compared, and an image under them may be unchecked. Both need a finished upgrade to \
+             0.4, and a reboot of their servers since."
+        }
+    });
     Ok(())
 }
 
@@ -108,25 +116,30 @@ fn is_clone(volume: &Volume) -> bool {
     volume.image.is_some() && !volume.flattened
 }
 
-/// Fails unless the in-sync replicas have the same contents.
-async fn compare(app: &App, name: &str, id: &str) -> Result<()> {
+/// Fails unless the in-sync replicas have the same contents. Returns false if release 0.3 prevents the comparison.
+async fn compare(app: &App, name: &str, id: &str) -> Result<bool> {
     let (client, mut next) = (app.client().await?, Some(0));
     while let Some(offset) = next {
-        let step = client.compare_replicas(id, offset).await.map_err(|error| {
-            let mut error = CliError::from(error);
-            error.what = format!("the replicas of volume {name} were not compared: {}", error.what);
-            error.remedy(format!("Repeat the check later: scpctl volume check {name}"))
-        })?;
+        let step = match client.compare_replicas(id, offset).await {
+            Ok(step) if step.skipped => return Ok(false),
+            Ok(step) => step,
+            Err(ClientError::Problem(it)) if it.code == "route_unknown" => return Ok(false),
+            Err(error) => {
+                let mut error = CliError::from(error);
+                error.what = format!("the replicas of volume {name} were not compared: {}", error.what);
+                return Err(error.remedy(format!("Repeat the check later: scpctl volume check {name}")));
+            }
+        };
         if let Some(first) = step.offsets.first() {
             let why = format!("the replicas of volume {name} differ, first in the 4 KiB at offset {first}");
             return Err(CliError::failed(why).remedy(format!(
                 "Each matches its checksums, so the right one is unknown. Restore a backup; or keep one replica, check \
                  the guest's data, and add the others again: scpctl volume replicas {name} 1"
-)));
+            )));
         }
         next = step.next_offset;
     }
-    Ok(())
+    Ok(true)
 }
 
 pub(super) async fn zero_damaged(app: &App, name: &str, yes: bool) -> Result<()> {

@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
+use scp_host::file::ignore_missing;
 use scp_store::{
     BLOCK_BYTES, Extent, Source, Store, VerifiedImage,
     disk::{Disk, Engine, FileDisk},
     is_damage,
 };
 
-use crate::native::image_checksums::{CHECKSUMS, ImageNeed};
+use crate::native::image_checksums::{CHECKSUMS, ImageNeed, VERDICT};
 
 /// Size of one read of a check.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -46,7 +47,14 @@ impl Image {
 
     fn open_checksums(&self) {
         let opened = fs::File::open(&self.checksums).and_then(|file| FileDisk::new(file, &self.engine));
-        let Ok(checksums) = opened else { return };
+        let checksums = match opened {
+            Ok(checksums) => checksums,
+            Err(error) => {
+                // A repair replaces checksums that cannot be opened.
+                self.is_rejected.set(self.is_rejected.get() || error.kind() != io::ErrorKind::NotFound);
+                return;
+            }
+        };
         self.is_rejected.set(checksums.length() == 0);
         if checksums.length() > 0 {
             self.disk.use_checksums(Rc::new(checksums));
@@ -78,9 +86,16 @@ impl Image {
         }
     }
 
-    /// Reads the blocks that the replica takes from the image, which records the damaged ones.
-    pub(super) async fn check(&self, store: &Store) -> io::Result<()> {
+    /// Reads the blocks that the replica takes from the image, which records the damaged ones. If no checksums can be written,
+    /// a new verdict beside the file `status` decides instead.
+    pub(super) async fn check(&self, store: &Store, status: &Path) -> io::Result<()> {
+        let verdict = status.with_file_name(VERDICT);
+        ignore_missing(fs::remove_file(&verdict))?;
         while self.need() == Some(ImageNeed::Checksums) {
+            if let Some(is_intact) = crate::stamp::read::<bool>(&verdict)? {
+                self.is_rejected.set(!is_intact);
+                return Ok(());
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
             self.open_checksums();
         }

@@ -150,7 +150,7 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
     }
     // The weekly pass skips the image, which `scpd` scrubs once for all its clones.
     if let Some(image) = daemon.image.as_ref().filter(|_| share.is_none()) {
-        image.check(store).await?;
+        image.check(store, &daemon.config.status).await?;
     }
     let mut step = 0;
     while let Some(bytes) = daemon.replica.scrub_snapshots(step).await? {

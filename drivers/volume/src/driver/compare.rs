@@ -63,6 +63,7 @@ impl Replicas {
 impl Volumes {
     /// Compares replicas from `offset` on, for some seconds. The volume's head, if it has one, must be on this node. Returns
     /// the offsets of the first differing blocks, and the offset at which to continue unless the end was reached.
+    /// Fails with `Unsupported` if release 0.3 started a replica or its gateway.
     pub async fn compare_replicas(
         &self,
         volume: ResourceId,
@@ -71,7 +72,7 @@ impl Volumes {
     ) -> io::Result<(Vec<u64>, Option<u64>)> {
         let (mut replicas, mut sizes) = (Replicas(Vec::new()), Vec::new());
         for peer in peers {
-            let mut stream = self.connect_to_replica(volume, *peer).await.map_err(explain)?;
+            let mut stream = self.connect_to_replica(volume, *peer).await?;
             sizes.push(client::open_structured(&mut stream, EXPORT).await?);
             replicas.0.push(Pipeline::start(stream, 1));
         }
@@ -122,14 +123,5 @@ impl Volumes {
         }
         let differing = replicas.differing(offset, PIECE_BYTES).await?;
         held.release().await.map(|()| differing)
-    }
-}
-
-fn explain(error: io::Error) -> io::Error {
-    match error.kind() {
-        io::ErrorKind::Unsupported => {
-            io::Error::other("a replica's process is from before the upgrade; reboot its server")
-        }
-        _ => error,
     }
 }

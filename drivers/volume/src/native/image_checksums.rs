@@ -11,21 +11,21 @@ use scp_host::{
     background,
     file::{Readers, ignore_missing, make_dir, replace_with, write_private},
 };
-use scp_model::{Digest, ResourceId};
+use scp_model::{Digest, Epoch, ResourceId};
 use scp_store::VerifiedImage;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    FILE,
     flatten::{has_digest, image_times},
     image::{UNPACKED, repair_unpacked, shared_dir},
 };
-use crate::{
-    copy::{BASE, epochs},
-    paths::Paths,
-};
+use crate::{copy::BASE, paths::Paths, stamp::write_volatile};
 
 /// The checksums in a replica's directory. The file is empty if the image was damaged before it had any.
 pub(crate) const CHECKSUMS: &str = "image.sums";
+/// Whether the image matched its digest when its checksums could not be written. The file is beside the replica's status.
+pub(crate) const VERDICT: &str = "image.verdict";
 
 /// What a replica's process needs `scpd` to do for its image. The more urgent variant is first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -49,29 +49,42 @@ pub(super) fn link(paths: &Paths, dir: &Path, digest: Digest) -> bool {
 }
 
 /// Makes the image under a volume's replica intact, and gives it checksums. A repair needs an intact image in the replica's
-/// directory or in `bases`. This blocks while it reads.
+/// directory or in `bases`. `digest` must be that of the replica with this epoch. This blocks while it reads.
 pub fn maintain_image(
     paths: &Paths,
     bases: &Path,
-    volume: ResourceId,
+    (volume, epoch): (ResourceId, Epoch),
     digest: Digest,
     need: ImageNeed,
 ) -> io::Result<()> {
-    let dir = epochs(paths, volume)?.into_iter().max().map(|epoch| paths.copy(volume, epoch));
-    let Some(dir) = dir.filter(|dir| dir.join(BASE).exists()) else { return Ok(()) };
-    match need {
-        ImageNeed::Repair => repair(paths, bases, &dir, digest)?,
-        ImageNeed::Checksums if link(paths, &dir, digest) => return Ok(()),
-        ImageNeed::Checksums => {}
+    let dir = paths.copy(volume, epoch);
+    // The replica may be unfinished, or be removed or flattened meanwhile.
+    let is_clone = || dir.join(BASE).exists() && dir.join(FILE).exists();
+    if !is_clone() || need == ImageNeed::Checksums && link(paths, &dir, digest) {
+        return Ok(());
     }
-    let (own, shared, before) = (dir.join(CHECKSUMS), shared(paths, &dir, digest), image_times(&dir));
+    let repaired = if need == ImageNeed::Repair { repair(paths, bases, &dir, digest) } else { Ok(()) };
+    match repaired.and_then(|()| write(paths, bases, &dir, digest)) {
+        Err(error) if is_clone() => {
+            if !dir.join(CHECKSUMS).exists() {
+                let is_intact = repair(paths, bases, &dir, digest).is_ok();
+                write_volatile(&paths.running(volume).join(VERDICT), &is_intact)?;
+            }
+            Err(error)
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn write(paths: &Paths, bases: &Path, dir: &Path, digest: Digest) -> io::Result<()> {
+    let (own, shared, before) = (dir.join(CHECKSUMS), shared(paths, dir, digest), image_times(dir));
     replace_with(&own, Readers::Owner, |file| {
-        let image = fs::File::open(dir.join(raw_name(&dir)))?;
-        let written = VerifiedImage::write_checksums(&image, file, background::spend_blocking);
+        let image = fs::File::open(dir.join(raw_name(dir)))?;
+        VerifiedImage::write_checksums(&image, file, background::spend_blocking)?;
         // Verify the image afterwards, so that damage never gets a valid checksum.
-        repair(paths, bases, &dir, digest)?;
-        match image_times(&dir) == before {
-            true => written,
+        repair(paths, bases, dir, digest)?;
+        match image_times(dir) == before {
+            true => Ok(()),
             false => Err(io::Error::other("the image was repaired while its checksums were computed")),
         }
     })?;

@@ -3,7 +3,7 @@
 use std::{fs, io};
 
 use scp_model::{
-    Digest,
+    Digest, Epoch,
     image::ImageFormat,
     op::EnsureReplica,
     volume::{ReplicaFormat, ReplicaStorage},
@@ -15,7 +15,7 @@ use crate::{Server, VOLUME, eventually, order};
 
 impl Server {
     pub fn maintain_image(&self, digest: Digest, need: ImageNeed) -> io::Result<()> {
-        scp_volume::maintain_image(&self.paths, self.dir.0.path(), VOLUME, digest, need)
+        scp_volume::maintain_image(&self.paths, self.dir.0.path(), (VOLUME, Epoch(3)), digest, need)
     }
 
     fn storage(&self) -> ReplicaStorage {
@@ -75,4 +75,36 @@ async fn an_image_that_is_already_damaged_gets_no_checksums_and_fails_the_check(
     server.maintain_image(digest, ImageNeed::Repair).expect("it is repaired");
     eventually(async || server.storage().damaged_blocks == 0).await;
     assert!(server.as_head(5, "read -P 5 0 1023k"));
+}
+
+#[tokio::test]
+async fn a_check_ends_although_no_checksums_can_be_written() {
+    let server = Server::new(ReplicaFormat::Plain);
+    let (mut order, digest) = server.start_clone(ImageFormat::Raw).await;
+    server.shell("mkdir $D/image.new");
+    order.storage.check = 1;
+    server.ensure(order).await.expect("the check starts");
+    eventually(async || {
+        server.maintain_image(digest, ImageNeed::Checksums).expect_err("a directory is in the way");
+        server.storage().checked == 1
+    })
+    .await;
+    assert_eq!(server.storage().damaged_blocks, 0);
+}
+
+#[tokio::test]
+async fn the_image_of_a_later_replica_never_overwrites_that_of_an_earlier_one() {
+    let server = Server::new(ReplicaFormat::Plain);
+    server.start_clone(ImageFormat::Raw).await;
+    let other = Digest(Sha256::digest(b"other").into());
+    server.shell(&format!("printf other > {other}.img"));
+    scp_volume::maintain_image(
+        &server.paths,
+        server.dir.0.path(),
+        (VOLUME, Epoch(4)),
+        other,
+        ImageNeed::Repair,
+    )
+    .expect("that replica does not exist yet");
+    server.shell("cmp intact $D/base.img");
 }

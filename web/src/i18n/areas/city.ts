@@ -73,10 +73,10 @@ export const texts = {
     "La VM se ha restaurado sin estos volúmenes: {names}",
     "Η VM επανήλθε χωρίς αυτούς τους τόμους: {names}",
   ],
-  "Damaged blocks are repaired from another replica, in the background.": [
-    "Os blocos danificados são reparados a partir de outra réplica, em segundo plano.",
-    "Los bloques dañados se reparan desde otra réplica, en segundo plano.",
-    "Τα κατεστραμμένα μπλοκ επιδιορθώνονται από άλλο αντίγραφο, στο παρασκήνιο.",
+  "Damaged blocks are repaired from another replica, in the background. Only the command also compares the replicas.": [
+    "Os blocos danificados são reparados a partir de outra réplica, em segundo plano. Só o comando também compara as réplicas.",
+    "Los bloques dañados se reparan desde otra réplica, en segundo plano. Solo el comando compara además las réplicas.",
+    "Τα κατεστραμμένα μπλοκ επιδιορθώνονται από άλλο αντίγραφο, στο παρασκήνιο. Μόνο η εντολή συγκρίνει και τα αντίγραφα.",
   ],
   "Damaged blocks": ["Blocos danificados", "Bloques dañados", "Κατεστραμμένα μπλοκ"],
   "DNS server": ["Servidor DNS", "Servidor DNS", "Διακομιστής DNS"],

@@ -6,7 +6,7 @@ use scp_cluster::{
     requests::{CompareReplicas, SLOW, ZeroDamagedBlocks},
 };
 use scp_model::{
-    Command, ImageId, Kind, Subject,
+    Command, ImageId, Kind, Level, Subject,
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
     vm_snapshot::SnapshotPart,
@@ -333,15 +333,21 @@ pub(crate) async fn compare_replicas(
 ) -> Answer {
     let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(volume.project))?;
-    // The only replica of a clone is opened too, which fails if its process is too old to verify its image.
+    // The only replica of a clone is opened too, which shows whether its process is too old to verify its image.
     let is_clone = call.state.base_image_of(volume.id).is_some();
     let status = call.state.storage.volumes.get(&volume.id).filter(|it| is_clone || it.in_sync().count() > 1);
     let node = status.and_then(|it| it.head.map(|head| head.node).or(it.in_sync().next()));
     let Some((status, node)) = status.zip(node) else { return call.ok(&v1::ReplicaDifferences::default()) };
+    let skipped = v1::ReplicaDifferences { skipped: true, ..Default::default() };
+    if call.state.level < Level::FOURTH {
+        return call.ok(&skipped);
+    }
     let request = CompareReplicas { volume: volume.id, revision: status.revision, offset: body.offset };
     let compared = call.cluster().call(node, request, SLOW).await?;
-    let (offsets, next_offset) = compared.map_err(ClusterError::refused)?;
-    call.ok(&v1::ReplicaDifferences { offsets, next_offset })
+    let Some((offsets, next_offset)) = compared.map_err(ClusterError::refused)? else {
+        return call.ok(&skipped);
+    };
+    call.ok(&v1::ReplicaDifferences { offsets, next_offset, skipped: false })
 }
 
 /// Parses the storage options of a new VM's disk.

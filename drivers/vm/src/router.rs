@@ -3,7 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use scp_model::{Fact, Op, Unit, op::OpSubject};
+use scp_model::{
+    Fact, Op, Unit,
+    fact::RunState,
+    op::{EnsureVm, OpSubject, Root},
+};
 use tokio::sync::mpsc;
 
 use crate::{Driver, DriverError, Hypervisor, Images};
@@ -42,11 +46,33 @@ impl Drivers {
     ) -> Self {
         Self { volumes, databases, instances, ..self }
     }
+
+    /// Verifies the images that QEMU reads directly, unless the guest has started already.
+    async fn verify_images(&self, order: &EnsureVm) -> Result<(), DriverError> {
+        let mut digests = Vec::from_iter(order.devices.cd);
+        if let Root::Local(disk) = &order.root {
+            digests.push(disk.digest);
+        }
+        let is_started = |fact: &Fact| {
+            let Fact::Vm(it) = fact else { return false };
+            it.vm == order.vm && matches!(it.run, RunState::Running | RunState::Paused)
+        };
+        if digests.is_empty() || self.hypervisor.observe().await?.iter().any(is_started) {
+            return Ok(());
+        }
+        for digest in digests {
+            self.images.verify_before_use(digest).await?;
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
 impl Driver for Drivers {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        if let Op::EnsureVm(order) = op {
+            self.verify_images(order).await?;
+        }
         match op.subject() {
             OpSubject::Image(_) => self.images.carry_out(op).await,
             OpSubject::Unit(Unit::Vm(_)) => self.hypervisor.carry_out(op).await,

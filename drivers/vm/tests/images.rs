@@ -17,9 +17,14 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_drivers::{ChunkSource, Driver, DriverError, Images, images::TakeError};
+use scp_drivers::{
+    ChunkSource, Driver, DriverError, Drivers, Images,
+    fake::{Engine, Fake},
+    images::TakeError,
+    suite::minimal_vm,
+};
 use scp_model::{
-    Digest, Fact, ImageId, NodeId, Op,
+    Digest, Epoch, Fact, ImageId, NodeId, Op, Timestamp, VmId,
     image::{CHUNK_BYTES, ImageContent, ImageFormat},
     op::EnsureImage,
 };
@@ -351,6 +356,15 @@ async fn the_repair_of_a_base_file_reaches_the_volumes_that_link_it() {
     assert_eq!(images.scrub().await.expect("reads").images_damaged, [IMAGE]);
     assert!(fs::read(&link).expect("is there") == disk(1));
     assert!(images.time_since_scrub().is_some());
+    let hypervisor = Fake::new(&Engine::default(), Arc::new(|| Timestamp(0)));
+    let drivers = Drivers::new(Arc::new(images), Arc::new(hypervisor));
+    let mut order = minimal_vm(VmId::from_u128(1), Epoch(1), IMAGE);
+    order.devices.cd = Some(content.digest);
+    for is_start in [true, false] {
+        damage();
+        drivers.carry_out(&Op::EnsureVm(Box::new(order.clone()))).await.expect("the VM runs");
+        assert_eq!(fs::read(&link).expect("is there") == disk(1), is_start, "only a start verifies the CD");
+    }
 }
 
 #[tokio::test]

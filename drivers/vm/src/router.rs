@@ -61,6 +61,10 @@ impl Drivers {
             return Ok(());
         }
         for digest in digests {
+            // An irreparable image is removed, but the VM's own link to it remains.
+            if !self.images.bases().join(format!("{digest}.img")).exists() {
+                return Err(DriverError::retryable("starting a VM", "its image must be fetched again"));
+            }
             self.images.verify_before_use(digest).await?;
         }
         Ok(())

@@ -26,7 +26,7 @@ use scp_drivers::{
 use scp_model::{
     Digest, Epoch, Fact, ImageId, NodeId, Op, Timestamp, VmId,
     image::{CHUNK_BYTES, ImageContent, ImageFormat},
-    op::EnsureImage,
+    op::{EnsureImage, Root, VolumeDisk},
 };
 
 const IMAGE: ImageId = ImageId::from_u128(1);
@@ -359,6 +359,8 @@ async fn the_repair_of_a_base_file_reaches_the_volumes_that_link_it() {
     let hypervisor = Fake::new(&Engine::default(), Arc::new(|| Timestamp(0)));
     let drivers = Drivers::new(Arc::new(images), Arc::new(hypervisor));
     let mut order = minimal_vm(VmId::from_u128(1), Epoch(1), IMAGE);
+    drivers.carry_out(&Op::EnsureVm(Box::new(order.clone()))).await.expect_err("its disk's image is missing");
+    order.root = Root::Volume(VolumeDisk { volume: scp_model::ResourceId::from_u128(1), size_mib: 1 });
     order.devices.cd = Some(content.digest);
     for is_start in [true, false] {
         damage();

@@ -39,9 +39,7 @@ impl State {
                 matches!(copy.place, CopyPlace::Project { id, .. }
                     if source == Subject::Project(id) || copy.content == CopyContent::Object(source))
             });
-            parts.extend(listed.filter_map(|(_, copy)| {
-                Some(Part { project: copy.project.as_ref()?.0, class: self.class_of_outside(copy) })
-            }));
+            parts.extend(listed.filter_map(|(_, copy)| self.part_of_listed(copy)));
         }
         parts.retain(|it| {
             it.project != project
@@ -66,6 +64,29 @@ impl State {
             all.any(|rules| escaped_clause(part.class, rules, own).is_some())
         };
         self.foreign_parts(source, project).into_iter().find(is_stricter).map(|part| part.project)
+    }
+
+    /// Tightens the rules of a project that a restore creates, until neither its listed copies nor copies of `sources`
+    /// escape their owners' policies.
+    pub fn inherited_rules(&self, project: ProjectId, mut own: DataRules, sources: &[Subject]) -> DataRules {
+        let listed = self.outside_copies().filter(|(_, copy)| {
+            matches!(copy.place, CopyPlace::Project { id, usage: ProjectUse::Copied, .. } if id == project)
+        });
+        let copied = sources.iter().flat_map(|it| self.foreign_parts(*it, project));
+        for part in listed.filter_map(|(_, copy)| self.part_of_listed(copy)).chain(copied) {
+            for rules in self.residency.projects.get(&part.project).into_iter().flat_map(|it| it.all()) {
+                if escaped_clause(part.class, rules, &own).is_some() {
+                    own.classes.insert(rules.class());
+                    own.policy.clauses.retain(|it| !rules.policy.clauses.contains(it));
+                    own.policy.clauses.extend_from_slice(&rules.policy.clauses);
+                }
+            }
+        }
+        own
+    }
+
+    fn part_of_listed(&self, copy: &OutsideCopy) -> Option<Part> {
+        Some(Part { project: copy.project.as_ref()?.0, class: self.class_of_outside(copy) })
     }
 
     /// The owner's clause that a copy in another project escapes if `project`, its owner or holder, has these rules.

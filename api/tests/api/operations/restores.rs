@@ -201,8 +201,8 @@ async fn a_project_that_a_rebuild_discovers_has_its_two_person_rule_before_its_r
     opened(city.put("admin", &rule, json!({ "approvers": [] })).await);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_restore_keeps_the_policy_of_an_image_that_is_unshared_or_deleted() {
+/// A city with the backup of a purged clone, whose image another project has deleted, and that project's rules.
+async fn with_backup_of_foreign_data() -> (FakeCity, Value) {
     let city = with_shop().await;
     let image = uuid::Uuid::new_v4().to_string();
     let target = format!("/v1/images/{image}?name=scans&project=other&visibility=public");
@@ -218,6 +218,27 @@ async fn a_restore_keeps_the_policy_of_an_image_that_is_unshared_or_deleted() {
     assert_eq!(done["error"]["code"], "data_forbidden", "{done}");
     city.delete("admin", "/v1/volumes/maps?purge=true").await.ok();
     city.delete("admin", &format!("/v1/images/{image}")).await.ok();
+    (city, rules)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_project_inherits_the_policy_of_an_image_that_it_cannot_use() {
+    let (city, _) = with_backup_of_foreign_data().await;
+    for path in ["apps/shop", "databases/ledger", "volumes/files"] {
+        city.delete("admin", &format!("/v1/{path}?purge=true")).await.ok();
+    }
+    city.cluster.must(Command::DeleteProject(DeleteProject { id: DEFAULT }));
+    let done = restore(&city, "admin", json!({ "kind": "project", "name": "default" })).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    let state = city.cluster.snapshot();
+    let rules = state.residency.projects[&DEFAULT].all().last().expect("the project has rules");
+    assert_eq!(rules.class().word(), "personal");
+    assert!(rules.policy.clauses.contains(&"personal:home".parse().expect("a clause")), "{rules:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_keeps_the_policy_of_an_image_that_is_unshared_or_deleted() {
+    let (city, rules) = with_backup_of_foreign_data().await;
     let project = json!({ "kind": "project", "name": "default" });
     let done = restore(&city, "admin", project.clone()).await;
     assert_eq!(done["error"]["code"], "data_forbidden", "{done}");

@@ -13,7 +13,7 @@ use scp_model::{
     network::spec::FloatingIp,
     operation::OperationFence,
     resource::Spec,
-    saved::{Restoration, RestoredDetails, SavedRecord, SavedSpec},
+    saved::{Restoration, RestoredDetails, SavedProject, SavedRecord, SavedSpec},
 };
 use scp_state::{NameScope, audit::subject_of};
 
@@ -55,14 +55,23 @@ fn is_optional(record: &SavedRecord) -> bool {
     }
 }
 
-/// Whether the restore brings a lost project back, or tests a backup. Another project's policy must block neither: a lost
+/// Gives a new project the policies of the other projects whose data it gets. A refusal would be final, because the
 /// project has no rules that an administrator could tighten first.
-fn is_recovery(run: &Run, selection: &Selection) -> bool {
-    let project = Subject::Project(selection.project);
-    let is_lost = run.call.state.name_of(project).is_none()
-        || run.record().is_some_and(|it| it.created.contains(&project));
-    is_lost && selection.original(selection.root) == project
-        || run.record().is_some_and(|it| it.work.is_proof())
+fn inherit_policies(run: &Run, selection: &Selection, saved: &mut SavedProject) {
+    let (state, project) = (&run.call.state, selection.project);
+    let images = selection.new.iter().filter_map(|it| match &it.spec {
+        SavedSpec::Resource(Spec::Volume(volume)) => volume.image,
+        _ => None,
+    });
+    let unlinked: Vec<Subject> =
+        images.filter(|id| state.usable_image(*id, project).is_err()).map(Subject::Image).collect();
+    let own = saved.rules.clone().unwrap_or_default();
+    let rules = state.inherited_rules(project, own.clone(), &unlinked);
+    if rules != own {
+        saved.rules = Some(rules);
+        let warning = "warning: the project has data of another project, and gets that project's policy too";
+        note(run, format!("{warning}; see: scpctl project policy {project}"));
+    }
 }
 
 fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
@@ -181,7 +190,10 @@ impl Creation {
         // image.
         let fills = matches!((original, loaded.sources.get(&original)),
             (Subject::Resource(key), Some((source, _))) if source.backup.volumes().contains_key(&key.id));
-        let (mut command, details) = self.command(record, selection)?;
+        let (mut command, mut details) = self.command(record, selection)?;
+        if let RestoredDetails::Project(saved) = &mut details {
+            inherit_policies(run, selection, saved);
+        }
         if let Command::CreateResource(create) = &mut command {
             match &mut create.spec {
                 Spec::Network(it) => it.may_be_made(&self.trial)?,
@@ -191,19 +203,11 @@ impl Creation {
                     let (call, project) = (&self.trial, selection.project);
                     let image = it.image.take_if(|id| call.state.usable_image(*id, project).is_err());
                     self.copied.extend(image.map(Subject::Image));
+                    // Another project's policy must not block the test of a backup.
                     if let Some(id) = image
-                        && let Err(problem) = data_keeps_policy(call, Subject::Image(id), project)
+                        && !run.record().is_some_and(|it| it.work.is_proof())
                     {
-                        if !is_recovery(run, selection) {
-                            return Err(problem);
-                        }
-                        note(
-                            run,
-                            format!(
-                                "warning: {} has data of another project, and returns without that project's policy",
-                                title(record)
-                            ),
-                        );
+                        data_keeps_policy(call, Subject::Image(id), project)?;
                     }
                 }
                 _ => {}

@@ -184,7 +184,9 @@ fn open_unused(path: &Path) -> io::Result<Option<File>> {
     };
     match exclusive {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
-        Err(error) => Err(io::Error::new(io::ErrorKind::Unsupported, format!("it cannot be locked: {error}"))),
+        Err(error) => {
+            Err(io::Error::new(io::ErrorKind::Unsupported, format!("it cannot be locked: {error}")))
+        }
         Ok(()) => Ok((seen.is_dir() || file.metadata()?.nlink() == 1).then_some(file)),
     }
 }

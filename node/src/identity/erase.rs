@@ -22,7 +22,7 @@ const FOLDERS: [(&str, &str); 17] = [
     (crate::backups::WORKSPACE, "encrypted indexes of backup targets"),
     ("vaults", "encrypted backups of partner cities"),
     ("images", "images, snapshots and packages"),
-    ("uploads", "uploaded packages"),
+    ("shredder", "uploaded packages"),
     ("volumes", "replicas of volumes"),
     ("databases", "members of databases"),
     ("compute/vms", "files of VMs"),

@@ -46,7 +46,8 @@ pub type Program = fn() -> io::Result<Command>;
 
 /// The shredder of staged uploads and readers' files. A node that has a [`Program`] must sweep it periodically.
 pub fn shredder(staging_dir: &Path) -> Shredder {
-    Shredder(staging_dir.join("uploads"))
+    // A sweep destroys all files in the directory, so its name must not be that of an administrator's folder.
+    Shredder(staging_dir.join("shredder"))
 }
 
 #[derive(Serialize, Deserialize)]

@@ -126,7 +126,7 @@ pub(crate) fn remove_unused(paths: &Paths) -> io::Result<()> {
     for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
         // Release 0.3 tracked no files. The two links of an unused file are this one and the shredder's.
         paths.shredder().track(&entry.path())?;
-        if entry.metadata().is_ok_and(|file| file.nlink() == 2) {
+        if entry.metadata().is_ok_and(|file| file.nlink() <= 2) {
             ignore_missing(fs::remove_file(entry.path()))?;
         }
     }

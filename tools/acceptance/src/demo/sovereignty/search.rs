@@ -3,11 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
+    os::unix::fs::MetadataExt,
     process::Command,
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
-use scp_servers::City;
+use scp_servers::{City, retry};
 use serde_json::{Value, json};
 
 use super::{Site, source};
@@ -18,7 +20,7 @@ use crate::demo::common::items;
 const PLACES: [(&str, &[&str]); 16] = [
     ("/var/lib/scp/volumes/unpacked/", &["image_copy"]),
     ("/var/lib/scp/volumes/shredder/", &["image_copy"]),
-    ("/var/lib/scp/uploads/", &["image_copy"]),
+    ("/var/lib/scp/shredder/", &["image_copy"]),
     ("/var/lib/scp/volumes/", &["volume_copy"]),
     ("/var/lib/scp/databases/", &["database_member"]),
     ("/var/lib/scp/backups/", &["database_backup"]),
@@ -91,6 +93,17 @@ impl Hit {
     }
 }
 
+/// Gives the servers time to overwrite removed files. The search reports those that remain.
+fn await_shredders(city: &City) {
+    let _ = retry(Duration::from_secs(30), Duration::from_millis(500), || {
+        let dirs = city.servers.servers.iter().flat_map(|server| {
+            ["", "images/", "volumes/"].map(|it| server.disks().join(format!("var/lib/scp/{it}shredder")))
+        });
+        let mut files = dirs.flat_map(fs::read_dir).flatten().flatten().flat_map(|it| it.metadata());
+        if files.any(|it| it.is_dir() || it.nlink() == 1) { Err(()) } else { Ok(()) }
+    });
+}
+
 /// The data that searches need. It is retained here, because a city forgets it with the erasure.
 #[derive(Debug, Default)]
 pub struct Searcher {
@@ -120,6 +133,7 @@ impl Searcher {
     /// Searches the disks and `/run` of all servers, and the backup folder.
     pub fn search(&mut self, city: &City, sites: &[&Site]) -> Result<Vec<Hit>> {
         sites.iter().try_for_each(|site| self.learn(city, site))?;
+        await_shredders(city);
         let (dir, all) = (&city.servers.run.dir, &city.servers.servers);
         let mut roots = vec![json!({ "server": "", "dir": dir.join(FOLDER), "as": FOLDER })];
         for server in all {

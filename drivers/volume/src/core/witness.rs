@@ -8,7 +8,7 @@
 //! - a replica in sync restarts, because its unverified blocks may then be such later writes;
 //! - any resync is complete, because the source has no unverified block left.
 //!
-//! The replica that continues alone stores a [`WitnessRecord`] once it has recovered. From then on its store adds no
+//! The replica that continues alone stores a [`WitnessRecord`] before the others become stale. From then on its store adds no
 //! unverified block and removes them durably, so the recorded witnesses stay valid under later heads and after restarts.
 //! The record is removed before another replica is resynced.
 

@@ -3,7 +3,7 @@
 //!
 //! A replica refuses to read such a block, for the guest and for a resync alike. The head then settles it, and repeats the
 //! request. All others are settled before a resync compares the replica, or as soon as all witnesses are connected. The head
-//! waits briefly for the replica to store a record of them, with which later heads continue after an interruption.
+//! reports no witness as lost until the replica has stored a record of them, so later heads can continue after any interruption.
 //!
 //! Nothing is locked: a write makes its block verified, and a replica replaces only unverified ones. All requests use the
 //! connections that the core had when it named the witnesses, so none reaches a replica that has restarted since.
@@ -36,8 +36,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SWEEP_PAUSE: Duration = Duration::from_secs(5);
 /// Interval of the flushes by which the link notices a lost server during a long step.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the opening waits for the record. A longer recovery ends while the guest runs.
-const RECORDED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) enum Progress {
     /// The replica has answered [`UNVERIFIED`](crate::core::UNVERIFIED).
@@ -54,9 +52,7 @@ pub(super) enum Progress {
     Recovered(NodeId),
     /// The replica's unverified blocks are settled, or their witnesses are recorded.
     Secured(Connection),
-    /// [`RECORDED_WITHIN`] has passed.
-    Overdue,
-    SweepFailed(NodeId),
+    SweepFailed(Connection),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -243,8 +239,10 @@ impl Head {
             },
             Progress::Recovered(node) => self.record_witnesses(node),
             Progress::Secured(replica) => self.may_open |= replica.is_open(),
-            Progress::Overdue => self.may_open = true,
-            Progress::SweepFailed(node) => {
+            Progress::SweepFailed(replica) => {
+                // A replica that cannot store the record, as on a full disk, must not keep the volume closed.
+                self.may_open |= replica.is_open();
+                let node = replica.node;
                 self.recorded.remove(&node);
                 self.unswept.extend(self.senders.contains_key(&node).then_some(node))
             }
@@ -270,17 +268,12 @@ impl Head {
             } else {
                 self.recorded.insert(node);
                 self.spawn_step(settlement.replica.clone(), recover(link, settlement.replica));
-                let events = self.events.clone();
-                tokio::spawn(async move {
-                    let _ = scp_host::patience::timeout(RECORDED_WITHIN, std::future::pending::<()>()).await;
-                    drop(events.send(Event::Unverified(Progress::Overdue)));
-                });
             }
         }
     }
 
     /// Keeps the volume closed and the witnesses in sync until these are recorded, because a later head
-    /// could not know them otherwise. [`RECORDED_WITHIN`] limits the delay.
+    /// could not know them otherwise.
     pub(super) fn delay_opening(&mut self, sync: &mut HeadSync) {
         if !self.may_open && self.senders.keys().any(|node| self.core.witness_record(*node).is_some()) {
             sync.is_ready = false;
@@ -316,7 +309,7 @@ impl Head {
                 tracing::debug!(node = %replica.node, %error, "unverified blocks are settled later");
                 tokio::time::sleep(SWEEP_PAUSE).await;
             }
-            drop(events.send(Event::Unverified(result.unwrap_or(Progress::SweepFailed(replica.node)))));
+            drop(events.send(Event::Unverified(result.unwrap_or(Progress::SweepFailed(replica)))));
         });
     }
 }

@@ -182,15 +182,10 @@ impl Mirror {
                 self.order_replica(node, StorageOrder::default()).await;
             }
         }
-        let ordered_at = Instant::now();
         self.order_head(|_| ()).await;
         eventually(async || self.sync().await.lost.len() == 1).await;
         let stale = usize::from(self.sync().await.lost.contains(&self.nodes[1].config.me));
-        if !up.contains(&1) {
-            let has_waited = ordered_at.elapsed() >= Duration::from_secs(3);
-            assert!(has_waited || self.has_recorded_witnesses(), "a second crash would lose the witness");
-            eventually(async || self.has_recorded_witnesses()).await;
-        }
+        assert!(up.contains(&1) || self.has_recorded_witnesses(), "a second crash would lose the witness");
         self.set_in_sync(stale, false).await;
         eventually(async || self.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
         stale

@@ -97,8 +97,6 @@ struct Member {
     role: Role,
     /// When the unverified member joined the choice of a primary.
     compared_since: Option<Instant>,
-    /// When the unverified primary requested that choice.
-    halted_since: Option<Instant>,
     outage: Option<Outage>,
     sequence: Sequence,
     /// Whether the other members have been queried for this member's sequence number.
@@ -158,7 +156,6 @@ impl Member {
             settle_at: Instant::now(),
             role: Role::Halted,
             compared_since: None,
-            halted_since: None,
             outage: None,
             has_recalled: false,
             is_stale: false,
@@ -209,7 +206,7 @@ impl Member {
             return Ok(MemberRun::Starting);
         }
         let engine = self.shared_engine();
-        self.update_verification(&*engine, order).await?;
+        self.update_verification(&*engine, order)?;
         let is_unverified = self.note().is_unverified;
         match &order.role {
             Role::Primary { .. } if is_unverified => self.halt(&*engine, order).await,

@@ -21,10 +21,6 @@ const ENGINE_PID: &str = "run/pid";
 /// How long an unverified member has the choice of a primary wait for the other members' positions.
 const COMPARED_WITHIN: Duration = Duration::from_secs(60);
 
-fn is_late(since: &mut Option<Instant>) -> bool {
-    since.get_or_insert_with(Instant::now).elapsed() > COMPARED_WITHIN
-}
-
 impl Member {
     /// Stops the engine if its data is stale.
     pub(super) async fn verify_data(&mut self, engine: &dyn Engine, order: &EnsureMember) -> io::Result<()> {
@@ -56,7 +52,7 @@ impl Member {
     }
 
     /// Clears `is_unverified` when the comparison of logs has ended, or is impossible.
-    pub(super) async fn update_verification(
+    pub(super) fn update_verification(
         &mut self,
         engine: &dyn Engine,
         order: &EnsureMember,
@@ -65,19 +61,11 @@ impl Member {
             return Ok(());
         }
         let is_over = match &order.role {
-            Role::Primary { confirmed, .. } if self.compared_since.is_some() || confirmed.is_empty() => true,
-            Role::Primary { .. } => {
-                // Without a quorum no choice starts. The primary then restarts on its own timeline, because a
-                // promotion could take the same new timeline as a successor that it has not heard of.
-                let is_unanswered = self.has_read_log && is_late(&mut self.halted_since);
-                if is_unanswered {
-                    engine.stop().await?;
-                }
-                is_unanswered
-            }
+            // Without a quorum no choice starts, and the primary stays halted until the quorum returns.
+            Role::Primary { confirmed, .. } => self.compared_since.is_some() || confirmed.is_empty(),
             Role::Halted => {
                 engine.end_timeline();
-                is_late(&mut self.compared_since)
+                self.compared_since.get_or_insert_with(Instant::now).elapsed() > COMPARED_WITHIN
             }
             Role::Replica { .. } | Role::Dormant => {
                 self.compared_since = None;

@@ -1,7 +1,7 @@
 //! Warnings about databases that accept no writes, lag or run out of memory.
 
 use scp_model::{
-    database::{Database, DatabaseStatus, MemberPhase},
+    database::{Aside, Database, DatabaseStatus, MemberPhase},
     resource::Resource,
 };
 use scp_state::State;
@@ -74,7 +74,21 @@ fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
     causes
 }
 
-/// Warns of diverged transactions, replication lag and out-of-memory kills.
+/// Names the databases with recent diverged transactions. This is no warning, because an ordinary failover leaves
+/// unacknowledged ones.
+pub(super) fn diverged_notes(state: &State, names: Names) -> Vec<String> {
+    let is_recent = |it: &Aside| state.time.since_ms(it.at) < DIVERGED_SHOWN_FOR_MS;
+    let diverged = state.each::<Database>().filter(|(resource, _)| {
+        state.storage.databases.get(&resource.id).is_some_and(|it| it.backup.aside.iter().any(is_recent))
+    });
+    let notes = diverged.take(WARNINGS_EACH).map(|(resource, _)| {
+        let name = names.of(&resource.name, resource.id);
+        format!("database {name} lacks transactions of the last week that a returned server had: scpctl db show {name}")
+    });
+    notes.collect()
+}
+
+/// Warns of replication lag and out-of-memory kills.
 fn warn_of_members(
     state: &State,
     resource: &Resource,
@@ -83,12 +97,6 @@ fn warn_of_members(
     out: &mut Warnings,
 ) {
     let name = names.of(&resource.name, resource.id);
-    if status.backup.aside.iter().any(|it| state.time.since_ms(it.at) < DIVERGED_SHOWN_FOR_MS) {
-        let message =
-            format!("database {name} lacks transactions of the last week that a returned server had");
-        let remedy = format!("Inspect them: scpctl db restore {name} --aside --as {name}-aside");
-        out.add("database_diverged", message, remedy).about(resource.id);
-    }
     let memory_mib = state.spec_of::<Database>(resource.id).map_or(0, |it| it.resources.memory_mib);
     for (id, member) in &status.members {
         let Some(node) = state.nodes.get(id).filter(|node| node.is_up()) else { continue };

@@ -136,6 +136,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<String> {
         .map(str::to_owned)
         .chain(super::theft::note(state))
         .chain(super::theft::old_keys_note(state))
+        .chain(super::databases::diverged_notes(state, seen.names).into_iter().filter(|_| seen.nodes_shown))
         .chain(redundancy::note(state, seen))
         .chain(super::runtimes::notes(state, seen))
         .chain(safeguards::notes(state, seen))

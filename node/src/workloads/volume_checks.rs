@@ -40,7 +40,7 @@ impl ImageRepair {
         let attempt = || {
             let (paths, bases) = (self.volumes.paths().clone(), self.images.bases());
             scp_host::background::detached(Self::NAME, move || {
-                scp_volume::maintain_image(&paths, &bases, (volume, epoch), digest, need)
+                scp_volume::maintain_image(&paths, &bases, volume, epoch, digest, need)
             })
         };
         if attempt().await.is_ok() || !is_wanted() {

@@ -124,7 +124,9 @@ export const resizeVolume = (volume: Volume) =>
 const check = (volume: Volume) =>
   action(t("Check its integrity"), () => ({
     title: `${t("Check its integrity")}: ${volume.name}`,
-    intro: t("Damaged blocks are repaired from another replica, in the background. Only the command also compares the replicas."),
+    intro: t(
+      "Damaged blocks are repaired from another replica, in the background. Only the command also compares the replicas.",
+    ),
     command: () => on("volume check", volume),
     run: () => change(volume, { check: true }),
   }));

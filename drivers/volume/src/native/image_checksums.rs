@@ -53,7 +53,8 @@ pub(super) fn link(paths: &Paths, dir: &Path, digest: Digest) -> bool {
 pub fn maintain_image(
     paths: &Paths,
     bases: &Path,
-    (volume, epoch): (ResourceId, Epoch),
+    volume: ResourceId,
+    epoch: Epoch,
     digest: Digest,
     need: ImageNeed,
 ) -> io::Result<()> {

@@ -15,7 +15,7 @@ use crate::{Server, VOLUME, eventually, order};
 
 impl Server {
     pub fn maintain_image(&self, digest: Digest, need: ImageNeed) -> io::Result<()> {
-        scp_volume::maintain_image(&self.paths, self.dir.0.path(), (VOLUME, Epoch(3)), digest, need)
+        scp_volume::maintain_image(&self.paths, self.dir.0.path(), VOLUME, Epoch(3), digest, need)
     }
 
     fn storage(&self) -> ReplicaStorage {
@@ -101,7 +101,8 @@ async fn the_image_of_a_later_replica_never_overwrites_that_of_an_earlier_one() 
     scp_volume::maintain_image(
         &server.paths,
         server.dir.0.path(),
-        (VOLUME, Epoch(4)),
+        VOLUME,
+        Epoch(4),
         other,
         ImageNeed::Repair,
     )
